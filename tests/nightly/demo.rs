@@ -78,6 +78,22 @@ async fn idempotency_key_passes_ten_seeds() {
 }
 
 #[tokio::test]
+async fn crash_waits_for_a_rare_commit() {
+    let sandbox = DemoSandbox::new(BINARY).await;
+    let program = r#"sql() { "$QUORATE" tool mysql -- --no-defaults -u "$MYSQL_USER" app -e "$1"; }
+        sql 'CREATE TABLE t (id SERIAL PRIMARY KEY); INSERT INTO t VALUES ()'; sleep 4; ! sql 'INSERT INTO t VALUES ()'"#;
+    let args = [
+        "--faults=crash",
+        "--invariant=SELECT COUNT(*) = 2 FROM t",
+        "--",
+        "sh",
+        "-c",
+        program,
+    ];
+    assert_eq!(sandbox.demo(&args).status().unwrap().code(), Some(0));
+}
+
+#[tokio::test]
 async fn exit_code_names_the_cause() {
     let sandbox = DemoSandbox::new(BINARY).await;
     for (program, code) in [

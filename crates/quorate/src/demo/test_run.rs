@@ -30,7 +30,7 @@ use super::balancer::Balancer;
 use super::cleanup::Cleanup;
 use super::cluster::DemoCluster;
 use super::dir::DemoDir;
-use super::traffic::Traffic;
+use super::traffic::{CriticalPoint, Traffic};
 use super::{DemoArgs, NodePorts, PortKind, ensure_ports_free, listen_on, report, scripts};
 use crate::machine::heartbeat::{HeartbeatDatabase, HeartbeatRecorder, run_heartbeat};
 
@@ -303,7 +303,7 @@ impl TestRun<'_> {
         }
         let lost = databases[0].count_lost(&heartbeats).await?;
         ensure!(lost == 0, "{lost} acknowledged commits were lost");
-        Ok(())
+        databases[0].drop_table().await
     }
 
     fn check_coverage(&mut self) {
@@ -323,6 +323,16 @@ impl TestRun<'_> {
                 "the program was too short, or idle; let it repeat its work"
             ))
         } else {
+            let has_hit_commit = self
+                .result
+                .faults
+                .iter()
+                .any(|fault| fault.hit_point && fault.planned.point == CriticalPoint::Commit);
+            if met.contains(&&FaultKind::Crash) && !has_hit_commit {
+                eprintln!(
+                    "quorate: no fault hit a commit, so unsafe retries may remain; let the program write more often"
+                );
+            }
             for kind in missed {
                 eprintln!(
                     "quorate: no {} met the program; let it run longer, or try more seeds",

@@ -48,6 +48,7 @@ pub(super) struct TrafficSummary {
 
 /// A response that a session withholds from its client until this is dropped.
 pub(super) struct HeldResponse {
+    pub(super) node: u16,
     _release: oneshot::Sender<()>,
 }
 
@@ -66,6 +67,7 @@ struct TrafficState {
     ended: u64,
     last_use: BTreeMap<u16, Instant>,
     trap: Option<Trap>,
+    has_committed: bool,
 }
 
 pub(super) struct Traffic {
@@ -92,6 +94,10 @@ impl Traffic {
 
     pub(super) fn requests_ended(&self) -> u64 {
         self.state().ended
+    }
+
+    pub(super) fn has_committed(&self) -> bool {
+        self.state().has_committed
     }
 
     pub(super) fn take_summary(&self) -> TrafficSummary {
@@ -125,12 +131,18 @@ impl Traffic {
 
     /// Returns the signal for which a session must wait, if the trap catches it.
     fn enter_trap(&self, point: CriticalPoint, node: u16) -> Option<oneshot::Receiver<()>> {
+        self.state().has_committed |= point == CriticalPoint::Commit;
         let trap = self
             .state()
             .trap
             .take_if(|trap| trap.point == point && trap.node.is_none_or(|wanted| wanted == node))?;
         let (release, released) = oneshot::channel();
-        trap.caught.send(HeldResponse { _release: release }).ok()?;
+        trap.caught
+            .send(HeldResponse {
+                node,
+                _release: release,
+            })
+            .ok()?;
         Some(released)
     }
 

@@ -33,7 +33,7 @@ impl LocalProcess {
         };
         let process = Self { id };
         let has_arg = |args: Vec<OsString>| {
-            let mut args = args.into_iter();
+            let mut args = args.into_iter().skip(1);
             args.any(|found| found.as_bytes().ends_with(arg_suffix.as_bytes()))
         };
         if !process.is_alive() || !process.read_strings("cmdline").is_ok_and(has_arg) {

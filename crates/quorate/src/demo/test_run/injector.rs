@@ -16,6 +16,8 @@ use crate::machine::heartbeat::HeartbeatRecorder;
 
 /// How long a fault that is due waits for the program to reach its critical point.
 const TRAP_WAIT: Duration = Duration::from_millis(500);
+/// The additional wait for a commit through any node, in a program that writes rarely.
+const COMMIT_WAIT: Duration = Duration::from_secs(10);
 const FIRST_USE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A node that was frozen reports its old status for a moment.
 const STALE_STATUS_TIME: Duration = Duration::from_secs(1);
@@ -51,19 +53,15 @@ impl FaultInjector<'_> {
         Ok(())
     }
 
-    /// A response can be lost only with a node that the program is connected to.
+    /// Among the replicas, prefers one that the program is connected to.
     fn choose_node(&self, fault: PlannedFault, primary: u16) -> u16 {
         let used = self.traffic.used_nodes();
-        let needs_other =
-            fault.point == CriticalPoint::Commit && !used.is_empty() && !used.contains(&primary);
         let replica = used
             .iter()
             .chain(&self.cluster.ids)
             .copied()
             .find(|id| *id != primary);
-        replica
-            .filter(|_| fault.prefers_replica || needs_other)
-            .unwrap_or(primary)
+        replica.filter(|_| fault.prefers_replica).unwrap_or(primary)
     }
 
     async fn inject(&mut self, fault: PlannedFault) -> anyhow::Result<()> {
@@ -76,7 +74,18 @@ impl FaultInjector<'_> {
         let trap = self
             .traffic
             .set_trap(fault.point, at_commit.then_some(node));
-        let held = timeout(TRAP_WAIT, trap).await.ok().and_then(Result::ok);
+        let mut held = timeout(TRAP_WAIT, trap).await.ok().and_then(Result::ok);
+        if at_commit && held.is_none() && self.traffic.has_committed() {
+            held = timeout(COMMIT_WAIT, self.traffic.set_trap(fault.point, None))
+                .await
+                .ok()
+                .and_then(Result::ok);
+        }
+        // A response can be lost only with the node that sends it.
+        let node = held
+            .as_ref()
+            .filter(|_| at_commit)
+            .map_or(node, |held| held.node);
         self.result.end_period(self.traffic.take_summary());
         self.heartbeats.take_longest_gap();
         self.unaffected_requests = Some(self.traffic.requests_ended());
