@@ -28,6 +28,19 @@ fn run(cluster: &Cluster, node: NodeId, args: &[&str]) -> Option<Value> {
         .then(|| serde_json::from_slice(&output.stdout).expect("invalid JSON"))
 }
 
+fn set_option(cluster: &Cluster, node: NodeId, option: &str) {
+    let file = cluster.node(node).config();
+    let mut table: toml::Table = std::fs::read_to_string(&file)
+        .expect("failed to edit the config")
+        .parse()
+        .expect("failed to edit the config");
+    table["mysqld"]
+        .as_table_mut()
+        .expect("failed to edit the config")
+        .insert("extra".to_owned(), vec![option].into());
+    std::fs::write(file, table.to_string()).expect("failed to edit the config");
+}
+
 fn events(cluster: &Cluster, node: NodeId, kind: &str) -> Vec<Value> {
     let history = run(cluster, node, &["history"]).expect("no history");
     let all = history["events"].as_array().expect("no events").iter();
@@ -72,23 +85,14 @@ async fn restart_checks_all_files_and_moves_the_primary_once() {
     let [edited, unchanged] = cluster.others(primary)[..] else {
         panic!("expected two replicas")
     };
-    let set_option = |node, option: &str| {
-        let file = cluster.node(node).config();
-        let mut table: toml::Table = std::fs::read_to_string(&file).unwrap().parse().unwrap();
-        table["mysqld"]
-            .as_table_mut()
-            .unwrap()
-            .insert("extra".to_owned(), vec![option].into());
-        std::fs::write(file, table.to_string()).unwrap();
-    };
     let servers = || [edited, unchanged, primary].map(|node| cluster.node(node).mysqld_pid());
     let before = servers();
-    set_option(edited, "--back-log=77");
-    set_option(primary, "--back-logg=77");
+    set_option(&cluster, edited, "--back-log=77");
+    set_option(&cluster, primary, "--back-logg=77");
     assert_eq!(run(&cluster, edited, &["restart"]), None);
     assert_eq!(servers(), before);
 
-    set_option(primary, "--back-log=77");
+    set_option(&cluster, primary, "--back-log=77");
     let report = run(&cluster, edited, &["restart", "--pending", "--wait=90s"]).unwrap();
     assert_eq!(
         report["restarted"],
@@ -114,5 +118,65 @@ async fn restart_checks_all_files_and_moves_the_primary_once() {
         .await
     );
     assert_eq!(events(&cluster, primary, "failover").len(), 0);
+    cluster.stop();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn shared_setting_overrides_the_files_until_it_is_reset() {
+    let cluster = Cluster::start("settings-command", BINARY, ClusterOptions::default()).await;
+    let replica = cluster.others(cluster.wait_for_primary(TIMEOUT).await)[0];
+    for node in cluster.nodes.keys() {
+        set_option(&cluster, *node, "--max-allowed-packet=8M");
+    }
+    cluster
+        .node(replica)
+        .root()
+        .await
+        .run_all(&["SET SESSION net_write_timeout = 7, GLOBAL net_read_timeout = 7"])
+        .await;
+    let shown = run(&cluster, replica, &["settings", "show"])
+        .unwrap()
+        .to_string();
+    assert!(
+        shown.contains("net_read_timeout") && !shown.contains("net_write_timeout"),
+        "{shown}"
+    );
+    let text = "DO 'it''s \\\\'";
+    for (args, value, origin) in [
+        (
+            &["set", "max-allowed-packet", "4M"][..],
+            "4194304",
+            "cluster",
+        ),
+        (&["reset", "max_allowed_packet"], "8388608", "file"),
+        (&["set", "init_connect", text], text, "cluster"),
+        (&["reset", "max_connections"], "1000", "default"),
+        (&["reset", "time_zone"], "SYSTEM", "default"),
+    ] {
+        let report = run(&cluster, replica, &[&["settings"], args].concat()).unwrap();
+        let row = &report["settings"][0];
+        assert_eq!(
+            (&row["origin"], &row["nodes"]),
+            (&origin.into(), &serde_json::json!([1, 2, 3]))
+        );
+        for node in cluster.nodes.values() {
+            let query = format!("SELECT @@global.{}", row["name"].as_str().unwrap());
+            assert_eq!(node.root().await.rows(&query).await.unwrap(), [[value]]);
+        }
+    }
+    for [name, value] in [
+        ["sql_mode", "nonsense"],
+        ["back_log", "7"],
+        ["nothing", "1"],
+        ["max_connections", "5"],
+        ["wait_timeout", "0"],
+        ["wait_timeout", "10m"],
+        ["init_connect", "DEFAULT"],
+    ] {
+        assert_eq!(
+            run(&cluster, replica, &["settings", "set", name, value]),
+            None
+        );
+    }
     cluster.stop();
 }

@@ -113,10 +113,11 @@ pub use settings::history::{
     StatementSessionVariables, TIME_ZONE_KEY, affects_apply, is_recorded_setting, is_startup_only,
     startup_options,
 };
+pub use settings::option_values::{as_variable_value, is_same_value, option_value};
 pub use settings::options::{conflicts_with_quorate, variable_name};
 pub use settings::shared::{
-    SharedSettings, is_replica_override, is_shared_setting, setting_for_apply_error,
-    with_replica_overrides,
+    SharedSettings, is_replica_override, is_shared_setting, linked_settings,
+    setting_for_apply_error, with_replica_overrides,
 };
 pub use settings::{
     MysqldSettings, SettingViolation, default_parallel_workers, validate_variables,

@@ -6,6 +6,7 @@
 //! recovery.
 
 pub(crate) mod history;
+pub(crate) mod option_values;
 pub(crate) mod options;
 pub(crate) mod rules;
 pub(crate) mod shared;

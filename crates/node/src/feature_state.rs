@@ -4,7 +4,7 @@ pub(crate) mod backlog;
 pub(crate) mod reported_state;
 pub(crate) mod unchecked_tables;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_types::{DiscardedTransactions, FollowStatus, NodeId, SchemaChangeProgress};
@@ -17,6 +17,8 @@ use crate::core::context::NodeContext;
 
 #[derive(Default)]
 pub(crate) struct FeatureState {
+    /// The settings that the primary is to share, or to stop sharing, at its next check.
+    pub(crate) sharing_requests: watch::Sender<BTreeMap<String, bool>>,
     /// Signals that an administrator wants the process to restart.
     pub(crate) restart_requested: Arc<Notify>,
     /// Signals that the timeline has a new event.

@@ -30,6 +30,7 @@ use crate::outcome::CommitStatusLookupArgs;
 use crate::passwords::PasswordsCommand;
 use crate::recover::RecoverArgs;
 use crate::restart::RestartArgs;
+use crate::settings::SettingsCommand;
 use crate::sql::SqlArgs;
 use crate::status::StatusArgs;
 use crate::support_bundle::SupportBundleArgs;
@@ -67,6 +68,9 @@ pub(crate) enum Command {
     Switchover(SwitchoverArgs),
     History(HistoryArgs),
     Restart(RestartArgs),
+    /// Show or change MySQL's settings.
+    #[command(subcommand)]
+    Settings(SettingsCommand),
     Alter(AlterArgs),
     /// Replicate between a cluster and an external MySQL server or cluster, and switch writes
     /// between them.

@@ -24,7 +24,8 @@ use quorate_net::Endpoint;
 use crate::args::{Args, Command};
 
 /// The commands that change nothing. All others print which cluster they found before they run.
-const READ_ONLY_COMMANDS: [&str; 5] = [
+const READ_ONLY_COMMANDS: [&str; 6] = [
+    "settings show",
     "status",
     "history",
     "members list",

@@ -32,6 +32,7 @@ mod outcome;
 mod passwords;
 mod recover;
 mod restart;
+mod settings;
 mod sql;
 mod status;
 mod support_bundle;
@@ -120,6 +121,7 @@ fn execute(command: Command) -> anyhow::Result<()> {
         Command::Switchover(args) => block_on(switchover::run(&args)),
         Command::History(args) => block_on(history::run(&args)),
         Command::Restart(args) => block_on(restart::run(&args)),
+        Command::Settings(args) => block_on(settings::run(&args)),
         Command::Alter(args) => block_on(alter::run(&args)),
         Command::Follow(command) => block_on(follow::run(command)),
         Command::Recover(args) => block_on(recover::run(&args)),

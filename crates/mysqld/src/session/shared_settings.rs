@@ -4,8 +4,12 @@ use std::collections::BTreeMap;
 
 use crate::session::admin::{AdminSession, AdminSessionError, quote};
 use crate::session::unlogged_settings::{STOPWORD_SETTINGS, is_session_scoped};
+use crate::settings::MysqldSettings;
+use crate::settings::option_values::{as_variable_value, option_value};
 use crate::settings::options::OptionName;
-use crate::settings::shared::{SharedSettings, is_replica_override, is_shared_setting};
+use crate::settings::shared::{
+    SharedSettings, is_replica_override, is_shared_setting, linked_settings,
+};
 
 impl AdminSession {
     /// Applies the cluster's shared settings before the server accepts clients or starts to
@@ -113,6 +117,65 @@ impl AdminSession {
         Ok(times
             .filter_map(|row| Some((row.text(0)?, row.text(1)?.parse().ok()?)))
             .collect())
+    }
+
+    /// Gives the shared setting `name` the value that it would have after a start with the options `extra`.
+    pub async fn reset_global(
+        &mut self,
+        name: &str,
+        extra: &[String],
+    ) -> Result<(), AdminSessionError> {
+        let settings = MysqldSettings {
+            extra: extra.to_vec(),
+            ..MysqldSettings::new(0, 0, Default::default())
+        };
+        let argv = settings.argv(self.identity().await?.version, "".as_ref());
+        let options: Vec<_> = argv
+            .iter()
+            .map(|option| option.to_string_lossy().into_owned())
+            .collect();
+        let current = self.global_variables().await?;
+        // A character set and a collation each imply the other.
+        let is_linked = linked_settings(name).len() > 1;
+        for name in linked_settings(name) {
+            // For the time zone, `DEFAULT` is the option that the server was started with.
+            let value = option_value(&options, name)
+                .or_else(|| (name == "time_zone").then(|| "SYSTEM".to_owned()));
+            // An option names only some of the optimizer's switches.
+            let value = value.map(|value| {
+                if name == "optimizer_switch" {
+                    format!("default,{value}")
+                } else {
+                    value
+                }
+            });
+            if value.is_none() && !is_linked {
+                self.execute(
+                    "reset a global variable",
+                    &format!("SET GLOBAL {name}=DEFAULT"),
+                )
+                .await?;
+            }
+            if let Some((value, current)) = value.zip(current.get(name)) {
+                self.set_global(name, &as_variable_value(&value, current))
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::set_global`], but fails if MySQL would clamp or round the value.
+    pub async fn set_global_exactly(
+        &mut self,
+        name: &str,
+        value: &str,
+    ) -> Result<(), AdminSessionError> {
+        let action = "change the SQL mode";
+        self.run(action, "SET SESSION sql_mode='STRICT_ALL_TABLES'")
+            .await?;
+        let result = self.set_global(name, value).await;
+        self.run(action, "SET SESSION sql_mode=''").await?;
+        result
     }
 
     /// Sets the global variable `name`, given its value as `SHOW VARIABLES` prints it.

@@ -96,6 +96,17 @@ pub fn is_shared_setting(name: &str) -> bool {
     SHARED_VARIABLES.contains(&name)
 }
 
+/// Returns the settings that change together with `name`, including itself.
+#[must_use]
+pub fn linked_settings(name: &str) -> Vec<&str> {
+    let pair = vec!["character_set_server", "collation_server"];
+    if pair.contains(&name) {
+        pair
+    } else {
+        vec![name]
+    }
+}
+
 /// Returns whether replicas use a fixed value for the variable `name`, instead of the cluster's.
 #[must_use]
 pub fn is_replica_override(name: &str) -> bool {

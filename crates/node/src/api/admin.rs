@@ -13,8 +13,9 @@ use quorate_wire::v1::{
     CopyInstallationRequest, ExportRequest, FollowReply, FollowRequest, ForceServerReply,
     ForceServerRequest, HistoryReply, HistoryRequest, HoldReply, HoldRequest, JoinReply,
     JoinRequest, JudgeServerReply, JudgeServerRequest, LeaderHint, MembersReply, MembersRequest,
-    NodeStatusReply, NodeStatusRequest, OrderedBy, RestartReply, RestartRequest, StatusReply,
-    StatusRequest, SwitchoverReply, SwitchoverRequest, VerdictReply, VerdictRequest, VerifyRequest,
+    NodeStatusReply, NodeStatusRequest, OrderedBy, RestartReply, RestartRequest, SettingsReply,
+    SettingsRequest, StatusReply, StatusRequest, SwitchoverReply, SwitchoverRequest, VerdictReply,
+    VerdictRequest, VerifyRequest,
 };
 use tokio::time::{Instant, sleep};
 use tokio_stream::wrappers::ReceiverStream;
@@ -26,8 +27,8 @@ use crate::api::audit::{
 use crate::api::backup::BackupService;
 use crate::api::export::{BinlogExporter, ExportStreamItem};
 use crate::api::installation::{self, InstallationStream};
-use crate::api::restart;
 use crate::api::server_check::check_server;
+use crate::api::{restart, settings};
 use crate::core::context::NodeContext;
 use crate::core::jobs::connection_hold;
 use crate::core::leader::accept_errant::{ErrantGtidRecoveryError, ErrantGtidRecoveryHandler};
@@ -163,6 +164,17 @@ impl Admin for AdminService {
         Box::pin(restart::handle(&self.context, request))
             .await
             .map(Response::new)
+    }
+
+    async fn settings(&self, request: Request<SettingsRequest>) -> RpcResult<SettingsReply> {
+        let request = authorize_admin_request(request, |request| &mut request.by)?;
+        Box::pin(settings::handle(
+            &self.context,
+            &*self.handlers.server,
+            request,
+        ))
+        .await
+        .map(Response::new)
     }
 
     async fn switchover(&self, request: Request<SwitchoverRequest>) -> RpcResult<SwitchoverReply> {

@@ -9,12 +9,13 @@ use quorate_net::{Endpoint, Net, TokioNet};
 use quorate_types::{ClusterView, NodeId};
 use quorate_wire::v1::{RestartReply, RestartRequest};
 use serde_json::Value;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::api::audit::describe_requester;
+use crate::api::forward::{client_of, reply_from};
 use crate::core::context::NodeContext;
 use crate::feature_state::FeatureState;
-use crate::rpc::{invalid, unavailable};
+use crate::rpc::unavailable;
 
 const IN_CONTAINER: &str = "its container is configured from outside; use `kubectl rollout restart statefulset/NAME`, or \
     recreate the containers one at a time";
@@ -25,22 +26,7 @@ pub(super) async fn handle(
 ) -> Result<RestartReply, Status> {
     let node = NodeId(request.node);
     if node != context.node() {
-        let mut client = context
-            .clients
-            .admin(node)
-            .ok_or_else(|| invalid(format!("there is no node {node}")))?;
-        return match client.restart(request).await {
-            Ok(reply) => Ok(reply.into_inner()),
-            Err(status) if status.code() == Code::Unimplemented => {
-                Err(Status::failed_precondition(format!(
-                    "node {node} is too old for this command; upgrade it first"
-                )))
-            }
-            Err(status) => Err(Status::unavailable(format!(
-                "node {node}: {}",
-                status.message()
-            ))),
-        };
+        return reply_from(node, client_of(context, node)?.restart(request).await);
     }
     let mut reply = RestartReply {
         start_counter: context.identity.start_counter,

@@ -28,6 +28,7 @@ use std::time::Duration;
 
 use quorate_mysqld::{
     AdminSession, AdminSessionError, Host, MysqldSettings, ReplicationSource, ReplicationStatus,
+    SharedSettings,
 };
 use quorate_net::{Endpoint, Net};
 use quorate_replication::{ApplierWorkarounds, LocalFeedPace};
@@ -189,6 +190,9 @@ pub(crate) trait ServerHandle: Send + Sync {
     /// Returns whether there is a mysqld process that a job has validated.
     fn is_ready(&self) -> bool;
 
+    /// Returns the global variables that the running mysqld had when it was validated.
+    fn initial_settings(&self) -> Arc<SharedSettings>;
+
     /// Subscribes to the reasons against client writes.
     fn watch_write_state(&self) -> watch::Receiver<WriteState>;
 }
@@ -205,6 +209,14 @@ impl<N: Net, H: Host> ServerHandle for ManagedServer<N, H> {
 
     fn is_ready(&self) -> bool {
         self.ready_process().is_some()
+    }
+
+    fn initial_settings(&self) -> Arc<SharedSettings> {
+        let running = self.running.borrow();
+        running
+            .as_ref()
+            .map(|server| server.initial_settings.clone())
+            .unwrap_or_default()
     }
 
     fn watch_write_state(&self) -> watch::Receiver<WriteState> {

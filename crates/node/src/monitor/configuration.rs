@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use quorate_mysqld::Host;
+use quorate_mysqld::{Host, is_same_value, is_shared_setting, option_value};
 use quorate_net::Net;
 use quorate_role::MysqldLifecycleState;
 use tonic::Code;
@@ -71,6 +71,12 @@ async fn check_server<N: Net, H: Host>(
             format!("SET PERSIST {name} is ignored at startup: add it to mysqld.extra, or run RESET PERSIST")
         })
         .collect();
+    let shared = context.shared.settings.borrow().clone();
+    for (name, value) in shared.iter().filter(|(name, _)| is_shared_setting(name)) {
+        if option_value(&config.extra, name).is_some_and(|own| !is_same_value(&own, value)) {
+            found.push(format!("the cluster's value of {name} overrides mysqld.extra: remove it there, or run `quorate settings reset {name}`"));
+        }
+    }
     let primary = context.applied_state().primary;
     if let Some(primary) = primary.filter(|primary| *primary != context.node()) {
         match catalog::configuration_of(context, primary).await {

@@ -32,6 +32,7 @@ use crate::core::context::NodeContext;
 use crate::core::server::state::{MysqldProcessAndSessions, is_same_process};
 use crate::core::server::{ManagedServer, SERVER_RESPONSE_TIMEOUT};
 use crate::core::shared_state::warnings::WarningKind;
+use crate::feature_state::FeatureState;
 use crate::settings::settings_history;
 use crate::tasks::BackgroundTasks;
 
@@ -135,6 +136,7 @@ impl<N: Net, H: Host> SettingsSynchronizer<N, H> {
                 // The initial settings are the baseline for detecting changes, because a client may
                 // change a setting on a new primary before the first check.
                 let mut last_seen = SharedSettings::clone(&initial_settings);
+                last_seen.retain(|name, _| is_shared_setting(name));
                 let zone = self.server.host.time_zone(&current);
                 last_seen.extend(zone.map(|zone| (TIME_ZONE_KEY.to_owned(), zone)));
                 self.process = ProcessSettings {
@@ -231,6 +233,9 @@ impl<N: Net, H: Host> SettingsSynchronizer<N, H> {
             let cluster = self.cluster.get();
             stale.extend(temporary.end(session, &cluster, is_replica).await?);
         }
+        let sharing = FeatureState::of(context)
+            .sharing_requests
+            .send_replace(Default::default());
         // Compare the current values. `performance_schema.variables_info` shows who last set a
         // variable, but that may have been for a session only.
         let variables = &self.server.variables;
@@ -242,7 +247,9 @@ impl<N: Net, H: Host> SettingsSynchronizer<N, H> {
             MysqldLifecycleState::Primary { .. } => {
                 let zone = local.get(TIME_ZONE_KEY);
                 settings_history::record_changes(&self.context, session, &variables, zone).await?;
-                self.check_primary(session, &local).await?
+                let missing = self.check_primary(session, &local).await?;
+                self.cluster.change_sharing(sharing, &local);
+                missing
             }
             MysqldLifecycleState::Replica => self.check_replica(session, &local).await?,
             // The promotion waits for the applier, and restarts it itself.

@@ -17,8 +17,9 @@ use quorate_wire::v1::{
     CopyInstallationRequest, ExportRequest, FollowReply, FollowRequest, ForceServerReply,
     ForceServerRequest, HistoryReply, HistoryRequest, HoldReply, HoldRequest, JoinReply,
     JoinRequest, JudgeServerReply, JudgeServerRequest, MembersReply, MembersRequest,
-    NodeStatusReply, NodeStatusRequest, RestartReply, RestartRequest, StatusReply, StatusRequest,
-    SwitchoverReply, SwitchoverRequest, VerdictReply, VerdictRequest, VerifyRequest,
+    NodeStatusReply, NodeStatusRequest, RestartReply, RestartRequest, SettingsReply,
+    SettingsRequest, StatusReply, StatusRequest, SwitchoverReply, SwitchoverRequest, VerdictReply,
+    VerdictRequest, VerifyRequest,
 };
 use quorate_wire::{NodeStatusReport, RaftRole};
 use tokio::sync::oneshot;
@@ -204,6 +205,10 @@ impl Admin for UnjoinedNodeService {
     }
 
     async fn restart(&self, _: Request<RestartRequest>) -> RpcResult<RestartReply> {
+        Err(self.not_in_cluster())
+    }
+
+    async fn settings(&self, _: Request<SettingsRequest>) -> RpcResult<SettingsReply> {
         Err(self.not_in_cluster())
     }
 

@@ -17,6 +17,7 @@ pub(super) const GROUPS: &[(&str, &[&str])] = &[
             "status",
             "history",
             "restart",
+            "settings",
             "switchover",
             "members",
             "alter",

@@ -1791,6 +1791,50 @@ pub struct HistoryEntry {
     #[prost(uint64, optional, tag = "8")]
     pub write_pause_ms: ::core::option::Option<u64>,
 }
+/// A change of a shared setting, which only the primary accepts.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SettingEdit {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(oneof = "setting_edit::Action", tags = "2, 3, 4")]
+    pub action: ::core::option::Option<setting_edit::Action>,
+}
+/// Nested message and enum types in `SettingEdit`.
+pub mod setting_edit {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Action {
+        /// Sets and shares this value.
+        #[prost(string, tag = "2")]
+        Value(::prost::alloc::string::String),
+        /// Sets and shares the value that the primary's config file gives.
+        #[prost(bool, tag = "3")]
+        UseFile(bool),
+        /// Stops sharing the setting. Each server keeps its value until it restarts.
+        #[prost(bool, tag = "4")]
+        Unshare(bool),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SettingsReply {
+    #[prost(message, repeated, tag = "1")]
+    pub settings: ::prost::alloc::vec::Vec<ServerSetting>,
+}
+/// A global variable of one server.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ServerSetting {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub value: ::prost::alloc::string::String,
+    /// The shared value, which takes precedence over the file.
+    #[prost(string, optional, tag = "3")]
+    pub cluster_value: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "4")]
+    pub file_value: ::core::option::Option<::prost::alloc::string::String>,
+    /// Whether an operator has changed it on the running server.
+    #[prost(bool, tag = "5")]
+    pub is_customized: bool,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StatusRequest {}
 /// The status of the cluster as one node sees it.
@@ -2757,6 +2801,15 @@ pub struct RestartReply {
     #[prost(string, repeated, tag = "3")]
     pub problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SettingsRequest {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    #[prost(message, optional, tag = "2")]
+    pub change: ::core::option::Option<SettingEdit>,
+    #[prost(message, optional, tag = "3")]
+    pub by: ::core::option::Option<OrderedBy>,
+}
 /// The current replication role of a node's mysqld.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -3064,6 +3117,27 @@ pub mod admin_client {
             let path = http::uri::PathAndQuery::from_static("/quorate.v1.Admin/Restart");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("quorate.v1.Admin", "Restart"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the settings of a node's server, after an optional change. Any node forwards the request.
+        pub async fn settings(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SettingsRequest>,
+        ) -> std::result::Result<tonic::Response<super::SettingsReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.v1.Admin/Settings",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("quorate.v1.Admin", "Settings"));
             self.inner.unary(req, path, codec).await
         }
         /// Returns this node's own status.
@@ -3578,6 +3652,11 @@ pub mod admin_server {
             &self,
             request: tonic::Request<super::RestartRequest>,
         ) -> std::result::Result<tonic::Response<super::RestartReply>, tonic::Status>;
+        /// Returns the settings of a node's server, after an optional change. Any node forwards the request.
+        async fn settings(
+            &self,
+            request: tonic::Request<super::SettingsRequest>,
+        ) -> std::result::Result<tonic::Response<super::SettingsReply>, tonic::Status>;
         /// Returns this node's own status.
         async fn node_status(
             &self,
@@ -3954,6 +4033,49 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RestartSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.v1.Admin/Settings" => {
+                    #[allow(non_camel_case_types)]
+                    struct SettingsSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::SettingsRequest>
+                    for SettingsSvc<T> {
+                        type Response = super::SettingsReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SettingsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::settings(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SettingsSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -9,8 +9,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_mysqld::{
-    AdminSession, DatadirMarker, Host, SOURCE_CHANNEL, ensure_stopped, is_shared_setting,
-    remove_orphaned_schema_dirs, wait_until_free, while_server_is_busy, with_replica_overrides,
+    AdminSession, DatadirMarker, Host, SOURCE_CHANNEL, ensure_stopped, remove_orphaned_schema_dirs,
+    wait_until_free, while_server_is_busy, with_replica_overrides,
 };
 use quorate_net::Net;
 use quorate_role::{MysqldHealthEvent, RoleInput};
@@ -205,12 +205,11 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         self.set_progress("checking mysqld");
         let process = state.process();
         let session = state.session().await?;
-        let mut variables = Arc::unwrap_or_clone(self.server.variables.read(session).await?);
+        let variables = Arc::unwrap_or_clone(self.server.variables.read(session).await?);
         let findings = session.check_variables(&variables).await?;
         if let Some(finding) = findings.first() {
             return Err(JobError::WrongSettings(Box::new(finding.clone())));
         }
-        variables.retain(|name, _| is_shared_setting(name));
         let mut initial_settings = variables;
         Self::remove_other_channels(session).await?;
         self.preflight(session).await?;

@@ -24,7 +24,7 @@ pub(crate) struct RunningMysqldProcess<H: Host> {
     pub(crate) process: Arc<H::Process>,
     /// `None` until a job has validated the server.
     pub(crate) identity: Option<MysqldIdentity>,
-    /// The server's shared settings when it was validated. Until then, only this node could change
+    /// The server's global variables when it was validated. Until then, only this node could change
     /// them.
     pub(crate) initial_settings: Arc<SharedSettings>,
     /// Set when a job is killing the process, so that its exit is not reported as a failure.

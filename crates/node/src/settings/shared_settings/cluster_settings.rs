@@ -1,5 +1,6 @@
 //! This node's copy of the cluster's shared settings: where it comes from, and how it is stored.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_mysqld::{
@@ -65,6 +66,18 @@ impl<H: Host> ClusterSettings<H> {
         let mut settings = SharedSettings::clone(&self.get());
         settings.extend(changes);
         self.replace(settings);
+    }
+
+    /// Starts to share the primary's `local` value of each requested setting, or stops sharing it.
+    pub(super) fn change_sharing(&self, requests: BTreeMap<String, bool>, local: &SharedSettings) {
+        for (name, is_shared) in requests {
+            let mut settings = SharedSettings::clone(&self.get());
+            match local.get(&name).filter(|_| is_shared) {
+                Some(value) => settings.insert(name, value.clone()),
+                None => settings.remove(&name),
+            };
+            self.replace(settings);
+        }
     }
 
     /// Adopts the settings and the history that the primary publishes. Ignores a primary of an older

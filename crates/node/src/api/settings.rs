@@ -1,0 +1,190 @@
+//! A node's side of `quorate settings`. A change takes the same path to the other servers as `SET GLOBAL` does.
+
+use quorate_config::Config;
+use quorate_mysqld::{
+    AdminSession, as_variable_value, is_replica_override, is_shared_setting, linked_settings,
+    option_value,
+};
+use quorate_role::MysqldLifecycleState;
+use quorate_types::{NodeId, error_chain};
+use quorate_wire::v1::setting_edit::Action;
+use quorate_wire::v1::{ServerSetting, SettingEdit, SettingsReply, SettingsRequest};
+use tonic::Status;
+
+use crate::api::audit::describe_requester;
+use crate::api::forward::{client_of, reply_from};
+use crate::core::context::NodeContext;
+use crate::core::server::ServerHandle;
+use crate::feature_state::FeatureState;
+use crate::rpc::{invalid, unavailable};
+
+/// `SHOW VARIABLES` cuts longer values.
+const MAX_VALUE_LENGTH: usize = 1024;
+const MIN_CONNECTIONS: i64 = 40;
+/// The shared settings that count bytes. In a timeout, MySQL would read `10m` as ten million.
+const SIZES: [&str; 4] = [
+    "group_concat_max_len",
+    "max_allowed_packet",
+    "max_sort_length",
+    "regexp_stack_limit",
+];
+
+pub(super) async fn handle(
+    context: &NodeContext,
+    server: &dyn ServerHandle,
+    request: SettingsRequest,
+) -> Result<SettingsReply, Status> {
+    let node = NodeId(request.node);
+    if node != context.node() {
+        return reply_from(node, client_of(context, node)?.settings(request).await);
+    }
+    // The file may have been edited since the start.
+    let edited = context
+        .config
+        .source
+        .as_ref()
+        .map(|source| Config::load(source.path()))
+        .transpose()
+        .map_err(|_| {
+            Status::failed_precondition(format!(
+                "the config file of node {node} is invalid; run `quorate check` there"
+            ))
+        })?;
+    let config = &edited.as_ref().unwrap_or(&context.config).mysqld;
+    let mut session = server.open_session().await.map_err(unavailable)?;
+    if let Some(change) = &request.change {
+        apply(context, &mut session, change, &config.extra).await?;
+        // The value stays out of the history, because text can be a secret.
+        if !matches!(change.action, Some(Action::Unshare(_))) {
+            context.recent.record_admin_request(
+                node,
+                &format!("change the setting {}", change.name),
+                describe_requester(request.by.as_ref()),
+            );
+        }
+    }
+    let mut customized = session
+        .configuration(&context.config.mysqld.extra, &[])
+        .await
+        .map_err(unavailable)?
+        .customized;
+    let variables = session.global_variables().await.map_err(unavailable)?;
+    // MySQL also counts a variable as changed if a session has set it for itself.
+    let initial = server.initial_settings();
+    customized.retain(|name| initial.get(name) != variables.get(name));
+    let cluster = context.shared.settings.borrow().clone();
+    let options = [
+        &config.extra[..],
+        &[format!("innodb_buffer_pool_size={}", config.buffer_pool)],
+    ]
+    .concat();
+    let settings = variables.into_iter().map(|(name, value)| {
+        let cluster_value = cluster
+            .get(&name)
+            .filter(|_| is_shared_setting(&name))
+            .cloned();
+        ServerSetting {
+            // A replica has these values only once it is promoted.
+            value: cluster_value
+                .clone()
+                .filter(|_| is_replica_override(&name) && !is_primary(context))
+                .unwrap_or(value),
+            cluster_value,
+            file_value: option_value(&options, &name),
+            is_customized: customized.contains(&name),
+            name,
+        }
+    });
+    Ok(SettingsReply {
+        settings: settings.filter(|setting| !is_secret(setting)).collect(),
+    })
+}
+
+/// Plugins have variables for credentials. Password policies are numbers or switches.
+fn is_secret(setting: &ServerSetting) -> bool {
+    ["_pwd", "_password", "_secret", "_secret_id", "_token"]
+        .iter()
+        .any(|suffix| setting.name.ends_with(suffix))
+        && !matches!(setting.value.as_str(), "ON" | "OFF")
+}
+
+/// Refuses the values that MySQL would accept, but that would shut out clients or reach the replicas changed.
+fn check_value(name: &str, value: &str) -> Result<(), Status> {
+    if value.eq_ignore_ascii_case("default") {
+        Err(invalid("use `quorate settings reset` for the default"))
+    } else if value.chars().count() > MAX_VALUE_LENGTH {
+        Err(invalid(format!(
+            "a shared value has at most {MAX_VALUE_LENGTH} characters"
+        )))
+    } else if name == "max_connections"
+        && value
+            .parse::<i64>()
+            .is_ok_and(|count| count < MIN_CONNECTIONS)
+    {
+        Err(invalid(format!(
+            "max_connections must be at least {MIN_CONNECTIONS}, because the node needs connections too"
+        )))
+    } else {
+        Ok(())
+    }
+}
+
+fn is_primary(context: &NodeContext) -> bool {
+    matches!(context.phase(), MysqldLifecycleState::Primary { .. })
+}
+
+async fn apply(
+    context: &NodeContext,
+    session: &mut AdminSession,
+    change: &SettingEdit,
+    extra: &[String],
+) -> Result<(), Status> {
+    // The name becomes part of a statement.
+    let name = Some(&change.name)
+        .filter(|name| is_shared_setting(name))
+        .ok_or_else(|| invalid("this is not a shared setting"))?;
+    if !is_primary(context) {
+        return Err(Status::failed_precondition(
+            "the primary has changed; run the command again",
+        ));
+    }
+    let current = session
+        .global_variables()
+        .await
+        .map_err(unavailable)?
+        .remove(name)
+        .unwrap_or_default();
+    let action = change
+        .action
+        .as_ref()
+        .ok_or_else(|| invalid("the request has no action"))?;
+    match action {
+        Action::Value(value) => {
+            check_value(name, value)?;
+            let has_unit = current.parse::<f64>().is_ok() && value.parse::<f64>().is_err();
+            if has_unit && !SIZES.contains(&name.as_str()) {
+                return Err(invalid(format!("{name} takes a number without a unit")));
+            }
+            session.set_global_exactly(name, &as_variable_value(value, &current)).await
+        }
+        Action::UseFile(_) => {
+            check_value(name, &option_value(extra, name).unwrap_or_default())?;
+            let linked = linked_settings(name);
+            if linked.len() > 1 && linked.iter().all(|name| option_value(extra, name).is_none()) {
+                return Err(invalid("the default character set depends on the build of MySQL; choose one with `quorate settings set`"));
+            }
+            session.reset_global(name, extra).await
+        }
+        Action::Unshare(_) => Ok(()),
+    }
+    .map_err(|error| invalid(error_chain(&error)))?;
+    // Replicas need the cluster's value of a setting that they override.
+    let is_shared = !matches!(action, Action::Unshare(_)) || is_replica_override(name);
+    let requests = linked_settings(name)
+        .into_iter()
+        .map(|name| (name.to_owned(), is_shared));
+    FeatureState::of(context)
+        .sharing_requests
+        .send_modify(|all| all.extend(requests));
+    Ok(())
+}
