@@ -22,9 +22,9 @@ use tokio::time::timeout;
 
 use crate::machine::parts::server_parts;
 
-/// Timeout of a request. It exceeds the time needed to query all servers and to commit two log
-/// entries.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout of a request. It exceeds the time needed to wait for a failed node's clone permit, to query all
+/// servers and to commit two log entries.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(100);
 
 const NEW_CLUSTER_WARNING: &str = "\
 WARNING: this creates a new cluster from this one node. Acknowledged commits that this node does not

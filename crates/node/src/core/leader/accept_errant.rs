@@ -15,14 +15,15 @@ use futures_util::future::join_all;
 use quorate_consensus::AppliedState;
 use quorate_consensus::apply::ACCEPT_ERRANT_LEVEL;
 use quorate_types::{
-    AcceptErrant, ClusterSettings, Command, GtidSet, Incarnation, Member, Members, NodeId, Standing,
+    AcceptErrant, ClusterSettings, Command, GtidSet, Incarnation, Member, Members, NodeId, Role,
+    Standing,
 };
 use quorate_wire::v1::force_server_request::Step;
 use quorate_wire::v1::{
     AcceptErrantReply, ForceServerReply, ForceServerRequest, JudgeServerReply, JudgeServerRequest,
     ReplacedServer, ServerCondition,
 };
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 pub(crate) use self::error::ErrantGtidRecoveryError;
 use self::error::FetchRecoveryStatusError;
@@ -33,6 +34,10 @@ use crate::core::server::errant::LocalErrantGtidHandler;
 /// The timeout for a node to assess its server. The node applies its own time limit to the
 /// assessment as well.
 const ASSESSMENT_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Slightly longer than it takes to revoke the permit of a short clone that has stalled.
+const PERMIT_EXPIRY_TIMEOUT: Duration = Duration::from_secs(35);
+const PERMIT_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Each node's assessment of its server, or the reason why none is available.
 type ServerAssessments = BTreeMap<NodeId, Result<MysqldRecoveryStatus, FetchRecoveryStatusError>>;
@@ -158,10 +163,24 @@ impl ErrantGtidRecoveryHandler<'_> {
         })
     }
 
+    /// Returns whether a node has failed during a clone or right after it, and its permit has not been revoked yet.
+    fn has_abandoned_permit(&self) -> bool {
+        let (state, view) = (self.context.applied_state(), self.context.cluster_view());
+        let recipient = state
+            .permits
+            .current()
+            .and_then(|(_, permit)| view.nodes.get(&permit.recipient));
+        state.primary.is_none() && recipient.is_some_and(|node| node.role == Role::Down)
+    }
+
     /// Confirms this node's leadership, and that the cluster has no primary and no clone in progress.
     async fn check_preconditions(
         &self,
     ) -> Result<(LeaderHandle, Arc<AppliedState>), ErrantGtidRecoveryError> {
+        let deadline = Instant::now() + PERMIT_EXPIRY_TIMEOUT;
+        while self.has_abandoned_permit() && Instant::now() < deadline {
+            sleep(PERMIT_POLL_INTERVAL).await;
+        }
         let leadership =
             LeaderHandle::obtain(self.context.consensus(), LEADER_STEP_TIMEOUT).await?;
         let state = self.context.applied_state();
