@@ -178,5 +178,17 @@ async fn shared_setting_overrides_the_files_until_it_is_reset() {
             None
         );
     }
+    expect_lockout_to_be_reverted(&cluster).await;
     cluster.stop();
+}
+
+async fn expect_lockout_to_be_reverted(cluster: &Cluster) {
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
+    let mut root = cluster.node(primary).root().await;
+    root.run_all(&["SET GLOBAL max_connections = 1"]).await;
+    let is_reverted = eventually(TIMEOUT, async || {
+        let limit = root.rows("SELECT @@max_connections").await;
+        limit.expect("failed to read the limit") == [["1000"]]
+    });
+    assert!(is_reverted.await, "the limit still locks clients out");
 }

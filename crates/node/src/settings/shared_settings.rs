@@ -43,6 +43,8 @@ const BARRIER_STEP_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The interval between checks while the feed waits at an applier barrier.
 const BARRIER_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The node needs ten connections, and reserves half of a small limit.
+const LOCKOUT_CONNECTIONS: u64 = 20;
 
 /// The task that keeps the global settings of this node's mysqld in sync with those of the cluster.
 pub(crate) struct SettingsSynchronizer<N, H: Host> {
@@ -69,6 +71,29 @@ struct ProcessSettings {
 }
 
 impl ProcessSettings {
+    /// Undoes a reduction of `max_connections` that leaves no room beside the node's own sessions. Once shared, it would
+    /// lock everyone out of all servers, even after a restart.
+    async fn revert_lockout(
+        &self,
+        session: &mut AdminSession,
+        local: &mut SharedSettings,
+    ) -> Result<(), AdminSessionError> {
+        const NAME: &str = "max_connections";
+        let limit = |settings: &SharedSettings| settings.get(NAME)?.parse::<u64>().ok();
+        if let Some((old, new)) = limit(&self.last_seen).zip(limit(local))
+            && new < old.min(LOCKOUT_CONNECTIONS)
+        {
+            session.set_global(NAME, &old.to_string()).await?;
+            local.insert(NAME.to_owned(), old.to_string());
+            tracing::warn!(
+                old,
+                new,
+                "max_connections was set too low manually; reverted the change"
+            );
+        }
+        Ok(())
+    }
+
     /// Returns the shared settings among the global `variables`, without the overrides for a
     /// statement, which are not changes by an operator.
     fn own_settings(&self, variables: &SharedSettings) -> SharedSettings {
@@ -243,6 +268,7 @@ impl<N: Net, H: Host> SettingsSynchronizer<N, H> {
             .read_if_changed(session, is_recorded_setting)
             .await?;
         let mut local = self.process.own_settings(&variables);
+        self.process.revert_lockout(session, &mut local).await?;
         let mut missing = match phase {
             MysqldLifecycleState::Primary { .. } => {
                 let zone = local.get(TIME_ZONE_KEY);
