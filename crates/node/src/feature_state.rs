@@ -21,6 +21,8 @@ pub(crate) struct FeatureState {
     pub(crate) sharing_requests: watch::Sender<BTreeMap<String, bool>>,
     /// Signals that an administrator wants the process to restart.
     pub(crate) restart_requested: Arc<Notify>,
+    /// Has a receiver for each restart of this node that is being decided or carried out.
+    pub(crate) restart_claims: watch::Sender<()>,
     /// Signals that the timeline has a new event.
     pub(crate) history_changed: Notify,
     /// The status message, if this node's ports cannot reach the primary.

@@ -28,7 +28,9 @@ pub(super) async fn handle(
     if node != context.node() {
         return reply_from(node, client_of(context, node)?.restart(request).await);
     }
+    let features = FeatureState::of(context);
     let mut reply = RestartReply {
+        is_restarting: !features.restart_claims.is_closed(),
         start_counter: context.identity.start_counter,
         ..RestartReply::default()
     };
@@ -50,6 +52,9 @@ pub(super) async fn handle(
         }
     }
     if request.restarts_from == Some(reply.start_counter) && reply.problems.is_empty() {
+        // Of two nodes that make their claims before they ask, at least one sees the other's.
+        let claim = features.restart_claims.subscribe();
+        reply.problems.extend(find_other_restart(context).await?);
         context.shared.status_refresh.wait().await;
         reply
             .problems
@@ -60,10 +65,24 @@ pub(super) async fn handle(
                 &format!("restart node {node}"),
                 describe_requester(request.by.as_ref()),
             );
-            FeatureState::of(context).restart_requested.notify_one();
+            std::mem::forget(claim);
+            features.restart_requested.notify_one();
         }
     }
     Ok(reply)
+}
+
+async fn find_other_restart(context: &NodeContext) -> Result<Option<String>, Status> {
+    for peer in context.address_book.nodes() {
+        let request = RestartRequest {
+            node: peer.0,
+            ..RestartRequest::default()
+        };
+        if reply_from(peer, client_of(context, peer)?.restart(request).await)?.is_restarting {
+            return Ok(Some(format!("another command is restarting node {peer}")));
+        }
+    }
+    Ok(None)
 }
 
 /// Returns the path with which this process was started, at which an upgrade may have put another binary.

@@ -2800,6 +2800,9 @@ pub struct RestartReply {
     /// Why the node would not start again, or must not stop now.
     #[prost(string, repeated, tag = "3")]
     pub problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether the node is restarting, or deciding whether it may.
+    #[prost(bool, tag = "4")]
+    pub is_restarting: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SettingsRequest {
