@@ -125,9 +125,7 @@ async fn restart_checks_all_files_and_moves_the_primary_once() {
 async fn shared_setting_overrides_the_files_until_it_is_reset() {
     let cluster = Cluster::start("settings-command", BINARY, ClusterOptions::default()).await;
     let replica = cluster.others(cluster.wait_for_primary(TIMEOUT).await)[0];
-    for node in cluster.nodes.keys() {
-        set_option(&cluster, *node, "--max-allowed-packet=8M");
-    }
+    edit_all_files(&cluster);
     cluster
         .node(replica)
         .root()
@@ -191,4 +189,17 @@ async fn expect_lockout_to_be_reverted(cluster: &Cluster) {
         limit.expect("failed to read the limit") == [["1000"]]
     });
     assert!(is_reverted.await, "the limit still locks clients out");
+}
+
+/// Edits one file after the other. A reset is refused until they agree.
+fn edit_all_files(cluster: &Cluster) {
+    for node in cluster.nodes.keys() {
+        if node.0 > 1 {
+            assert_eq!(
+                run(cluster, *node, &["settings", "reset", "max_allowed_packet"]),
+                None
+            );
+        }
+        set_option(cluster, *node, "--max-allowed-packet=8M");
+    }
 }

@@ -15,10 +15,16 @@ use self::reported_state::{PeerStates, ReportedState};
 use self::unchecked_tables::UncheckedTables;
 use crate::core::context::NodeContext;
 
+pub(crate) enum SharingRequest {
+    Share,
+    /// Stop sharing, unless the setting no longer has this value. A newer value must still reach the replicas.
+    UnshareIf(String),
+}
+
 #[derive(Default)]
 pub(crate) struct FeatureState {
     /// The settings that the primary is to share, or to stop sharing, at its next check.
-    pub(crate) sharing_requests: watch::Sender<BTreeMap<String, bool>>,
+    pub(crate) sharing_requests: watch::Sender<BTreeMap<String, SharingRequest>>,
     /// Signals that an administrator wants the process to restart.
     pub(crate) restart_requested: Arc<Notify>,
     /// Has a receiver for each restart of this node that is being decided or carried out.

@@ -190,7 +190,7 @@ impl ClusterArgs {
             })
             .await?;
         if value.is_none() && !is_replica_override(name) {
-            send(Action::Unshare(true)).await?;
+            send(Action::Unshare(new.cloned().unwrap_or_default())).await?;
             after = self
                 .wait_for(status, name, |setting| setting.cluster_value.is_none())
                 .await?;

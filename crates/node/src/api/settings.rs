@@ -15,12 +15,14 @@ use crate::api::audit::describe_requester;
 use crate::api::forward::{client_of, reply_from};
 use crate::core::context::NodeContext;
 use crate::core::server::ServerHandle;
-use crate::feature_state::FeatureState;
+use crate::core::server::connection_limit::RESERVED_CONNECTIONS;
+use crate::feature_state::{FeatureState, SharingRequest};
 use crate::rpc::{invalid, unavailable};
 
 /// `SHOW VARIABLES` cuts longer values.
 const MAX_VALUE_LENGTH: usize = 1024;
-const MIN_CONNECTIONS: i64 = 40;
+/// The lowest `max_connections` at which the node has its full reserve.
+const MIN_CONNECTIONS: i64 = 2 * RESERVED_CONNECTIONS as i64;
 /// The shared settings that count bytes. In a timeout, MySQL would read `10m` as ten million.
 const SIZES: [&str; 4] = [
     "group_concat_max_len",
@@ -55,10 +57,15 @@ pub(super) async fn handle(
     if let Some(change) = &request.change {
         apply(context, &mut session, change, &config.extra).await?;
         // The value stays out of the history, because text can be a secret.
-        if !matches!(change.action, Some(Action::Unshare(_))) {
+        let verb = match change.action {
+            Some(Action::Value(_)) => Some("change"),
+            Some(Action::UseFile(_)) => Some("reset"),
+            _ => None,
+        };
+        if let Some(verb) = verb {
             context.recent.record_admin_request(
                 node,
-                &format!("change the setting {}", change.name),
+                &format!("{verb} the setting {}", change.name),
                 describe_requester(request.by.as_ref()),
             );
         }
@@ -148,12 +155,9 @@ async fn apply(
             "the primary has changed; run the command again",
         ));
     }
-    let current = session
-        .global_variables()
-        .await
-        .map_err(unavailable)?
-        .remove(name)
-        .unwrap_or_default();
+    let variables = session.global_variables().await.map_err(unavailable)?;
+    let value_of = |name: &str| variables.get(name).cloned().unwrap_or_default();
+    let current = value_of(name);
     let action = change
         .action
         .as_ref()
@@ -175,16 +179,41 @@ async fn apply(
             }
             session.reset_global(name, extra).await
         }
-        Action::Unshare(_) => Ok(()),
+        Action::Unshare(expected) if *expected == current => Ok(()),
+        Action::Unshare(_) => return Err(invalid(format!("another session has just changed {name}"))),
     }
     .map_err(|error| invalid(error_chain(&error)))?;
     // Replicas need the cluster's value of a setting that they override.
     let is_shared = !matches!(action, Action::Unshare(_)) || is_replica_override(name);
     let requests = linked_settings(name)
         .into_iter()
-        .map(|name| (name.to_owned(), is_shared));
+        .map(|name| match is_shared {
+            true => (name.to_owned(), SharingRequest::Share),
+            false => (name.to_owned(), SharingRequest::UnshareIf(value_of(name))),
+        });
     FeatureState::of(context)
         .sharing_requests
         .send_modify(|all| all.extend(requests));
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn credentials_are_secret_but_switches_are_not() {
+        for (name, value, expected) in [
+            ("authentication_ldap_simple_bind_root_pwd", "x", true),
+            ("disconnect_on_expired_password", "ON", false),
+            ("password_history", "3", false),
+        ] {
+            let setting = ServerSetting {
+                name: name.into(),
+                value: value.into(),
+                ..Default::default()
+            };
+            assert_eq!(is_secret(&setting), expected, "{name}");
+        }
+    }
 }

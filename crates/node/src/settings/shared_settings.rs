@@ -29,6 +29,7 @@ use self::diff::SettingsDiff;
 pub(crate) use self::temporary_override::{OverrideRequest, SettingsOverrideHandle};
 use self::temporary_override::{QueuedOverride, SettingsOverrideError, TemporaryOverride};
 use crate::core::context::NodeContext;
+use crate::core::server::connection_limit::RESERVED_CONNECTIONS;
 use crate::core::server::state::{MysqldProcessAndSessions, is_same_process};
 use crate::core::server::{ManagedServer, SERVER_RESPONSE_TIMEOUT};
 use crate::core::shared_state::warnings::WarningKind;
@@ -44,7 +45,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The interval between checks while the feed waits at an applier barrier.
 const BARRIER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The node needs ten connections, and reserves half of a small limit.
-const LOCKOUT_CONNECTIONS: u64 = 20;
+const LOCKOUT_CONNECTIONS: u64 = RESERVED_CONNECTIONS as u64;
 
 /// The task that keeps the global settings of this node's mysqld in sync with those of the cluster.
 pub(crate) struct SettingsSynchronizer<N, H: Host> {

@@ -1809,9 +1809,9 @@ pub mod setting_edit {
         /// Sets and shares the value that the primary's config file gives.
         #[prost(bool, tag = "3")]
         UseFile(bool),
-        /// Stops sharing the setting. Each server keeps its value until it restarts.
-        #[prost(bool, tag = "4")]
-        Unshare(bool),
+        /// Stops sharing the setting if it still has this value. Each server keeps it until it restarts.
+        #[prost(string, tag = "4")]
+        Unshare(::prost::alloc::string::String),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -18,7 +18,7 @@ use crate::lock::lock;
 
 /// The number of connections reserved for the node. It normally uses ten, and temporarily more for
 /// a failover, a clone, a backup or a consistency check.
-const RESERVED_CONNECTIONS: usize = 20;
+pub(crate) const RESERVED_CONNECTIONS: usize = 20;
 /// One in this many reserved connections is available to administrators.
 const ADMINISTRATOR_SHARE: usize = 5;
 /// A new primary stops expecting sessions when none has arrived for this long. Idle sessions start after a second.

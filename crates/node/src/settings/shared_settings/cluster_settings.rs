@@ -11,7 +11,7 @@ use quorate_mysqld::{
 use crate::core::context::NodeContext;
 use crate::core::server::applier::has_serving_primary;
 use crate::core::state_file::{self, StateFile};
-use crate::feature_state::FeatureState;
+use crate::feature_state::{FeatureState, SharingRequest};
 use crate::settings::settings_history;
 
 static SETTINGS_FILE: StateFile<SharedSettings> = StateFile {
@@ -69,10 +69,15 @@ impl<H: Host> ClusterSettings<H> {
     }
 
     /// Starts to share the primary's `local` value of each requested setting, or stops sharing it.
-    pub(super) fn change_sharing(&self, requests: BTreeMap<String, bool>, local: &SharedSettings) {
-        for (name, is_shared) in requests {
+    pub(super) fn change_sharing(
+        &self,
+        requests: BTreeMap<String, SharingRequest>,
+        local: &SharedSettings,
+    ) {
+        for (name, request) in requests {
             let mut settings = SharedSettings::clone(&self.get());
-            match local.get(&name).filter(|_| is_shared) {
+            let is_shared = |value: &&String| !matches!(&request, SharingRequest::UnshareIf(expected) if expected == *value);
+            match local.get(&name).filter(is_shared) {
                 Some(value) => settings.insert(name, value.clone()),
                 None => settings.remove(&name),
             };
