@@ -1,4 +1,4 @@
-//! `sim check` judges a user's deployment file by its expectations.
+//! `sim check` tests the expectations in a user's deployment file.
 
 use std::process::Command;
 

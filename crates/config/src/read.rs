@@ -14,6 +14,8 @@ use super::problem::line_column;
 
 /// Maximum number of problems to report for one config file.
 const MAX_PROBLEMS: usize = 50;
+/// One unclosed bracket makes every later line a syntax error.
+const MAX_SYNTAX_ERRORS: usize = 3;
 
 /// Placeholder values for all required keys. They replace missing or invalid values without causing
 /// further errors.
@@ -57,7 +59,14 @@ pub(super) fn deserialize_leniently<T: DeserializeOwned>(
     };
     let (mut tree, syntax_errors) = DeTable::parse_recoverable(text);
     if !syntax_errors.is_empty() {
-        return (None, syntax_errors.iter().map(to_problem).collect());
+        return (
+            None,
+            syntax_errors
+                .iter()
+                .take(MAX_SYNTAX_ERRORS)
+                .map(to_problem)
+                .collect(),
+        );
     }
     let mut problems = Vec::new();
     loop {

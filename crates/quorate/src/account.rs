@@ -15,6 +15,8 @@ use serde::Serialize;
 
 use crate::machine::local_mysqld::{STATEMENT_TIMEOUT, connect_as_root, ensure_primary};
 
+const ER_CANNOT_USER: u16 = 1396;
+
 /// Create a MySQL account for an application or an administrator.
 ///
 /// Run this on the primary's machine, as the user that runs the node. The password is prompted for,
@@ -115,7 +117,14 @@ pub(crate) async fn run(args: &AccountArgs) -> anyhow::Result<()> {
                 "timed out after {limit} s waiting for a majority to commit the account; it \
                  may still be created later"
             )
-        })??;
+        })?
+        .map_err(|error| match error.has_code(&[ER_CANNOT_USER]) {
+            true => anyhow::anyhow!(
+                "account {} already exists; choose another --name, or change it with ALTER USER",
+                account.name
+            ),
+            false => error.into(),
+        })?;
     // MySQL allows `@` in a user name, but it is more often an attempt to restrict the host.
     if account.name.contains('@') {
         eprintln!(

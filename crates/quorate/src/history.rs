@@ -9,7 +9,7 @@ use quorate_client::cluster::status_text::describe_failover;
 use quorate_client::output::json::OutputArgs;
 use quorate_client::output::table::format_table;
 use quorate_client::output::time::{duration_ms, format_time, from_unix_ms, now, to_unix_ms};
-use quorate_node::http::HistoryEvent;
+use quorate_node::http::{HistoryEvent, HistoryEventKind};
 use quorate_types::parse_duration;
 use quorate_wire::v1::HistoryRequest;
 use serde::Serialize;
@@ -49,7 +49,10 @@ impl HistoryReport {
             let details = describe_failover(event.cause.as_deref(), event.write_pause_ms);
             [
                 format_time(from_unix_ms(event.at_ms)),
-                event.kind.name(),
+                match event.kind {
+                    HistoryEventKind::Order => "request".to_owned(),
+                    kind => kind.name(),
+                },
                 format!("{}{by}{details}", event.what).replace(char::is_control, " "),
             ]
         });

@@ -102,7 +102,7 @@ fn run_node(args: &NodeArgs, log_format: LogFormat) -> anyhow::Result<()> {
         false => None,
     };
     let config = match &container {
-        // Its file is generated, so neither an edit nor a restart in place would apply anything.
+        // A container's config file is generated, so neither an edit nor a restart in place would apply anything.
         Some(container) => Config {
             source: None,
             ..container.config.clone()

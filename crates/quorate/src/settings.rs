@@ -86,7 +86,11 @@ pub(crate) async fn run(command: &SettingsCommand) -> anyhow::Result<()> {
                             || setting.file_value.is_some()
                     }
                 });
-            ensure!(!report.is_empty(), "no running server has such a variable");
+            ensure!(
+                !report.is_empty(),
+                "no running server has a variable that matches `{}`",
+                part.unwrap_or_default()
+            );
             report
         }
         SettingsCommand::Set { name, value, .. } => {

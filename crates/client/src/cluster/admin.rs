@@ -113,6 +113,12 @@ pub fn status_error(address: &NodeAddressArgs, status: &Status) -> Error {
             address.addr
         );
     }
+    if matches!(
+        status.code(),
+        tonic::Code::InvalidArgument | tonic::Code::FailedPrecondition
+    ) {
+        return anyhow!("{} refused: {}", address.addr, status.message());
+    }
     anyhow!(
         "request to {} failed with status {:?}: {}",
         address.addr,

@@ -13,7 +13,7 @@ use crate::history::json::HistoryEvent;
 /// A stall is reported sooner than this, so an older commit means that the cluster was idle.
 const STALL_REPORT_TIME: Duration = Duration::from_secs(5);
 
-/// What is known about a primary that may be failing.
+/// The latest observations of a primary that may be failing.
 struct ObservedPrimary {
     node: NodeId,
     served_at: Instant,

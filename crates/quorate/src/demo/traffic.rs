@@ -1,4 +1,4 @@
-//! What the balancer has seen of a program's sessions, and the trap that times a fault by them.
+//! Tracks a program's sessions in the balancer, so that a fault can be timed by their state.
 
 mod session;
 
