@@ -16,7 +16,7 @@ use crate::machine::mysql_client::client_command;
 ///
 /// Runs the `mysql` client, which is downloaded if it is not installed. It connects to the
 /// read-write port of a node, and verifies the node's certificate with the cluster's CA. For a node
-/// on another machine, the port is assumed to be 7010. Options after `--` go to the client, and
+/// on another machine, the port comes from the directory of `quorate init`, or is 7010. Options after `--` go to the client, and
 /// override these choices.
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("addr", |addr| addr.required(false).required_unless_present_any(["local", "config"])))]

@@ -7,6 +7,7 @@ use anyhow::Context;
 use quorate_client::cluster::address::NodeAddressArgs;
 use quorate_client::cluster::credentials::{connect_address, load_node_config};
 use quorate_client::cluster::discovery::ClusterDiscoverySources;
+use quorate_client::files::init_dir::ClusterConfigDirectory;
 use quorate_config::Config;
 use quorate_net::Endpoint;
 
@@ -37,7 +38,8 @@ pub(crate) fn cluster_options(node: &NodeAddressArgs) -> anyhow::Result<Vec<OsSt
         None => {
             let host = node.addr.to_string();
             let host = host.rsplit_once(':').map_or("", |(host, _)| host);
-            Endpoint::Tcp(format!("{host}:{DEFAULT_PORT}"))
+            let port = generated_port(node).unwrap_or(DEFAULT_PORT);
+            Endpoint::Tcp(format!("{host}:{port}"))
         }
     };
     let (host, port) = address
@@ -66,6 +68,17 @@ pub(crate) fn cluster_options(node: &NodeAddressArgs) -> anyhow::Result<Vec<OsSt
         ]);
     }
     Ok(options)
+}
+
+/// Returns the node's read-write port according to the directory of `quorate init`.
+fn generated_port(node: &NodeAddressArgs) -> Option<u16> {
+    let nodes = ClusterConfigDirectory::read(node.certs.as_ref()?)
+        .ok()?
+        .nodes;
+    let generated = nodes
+        .values()
+        .find(|generated| generated.config.advertised.grpc == node.addr)?;
+    generated.config.listen.read_write.port()
 }
 
 /// Returns the configuration of the node at this address, if that node is on this machine.
