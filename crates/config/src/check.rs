@@ -36,6 +36,8 @@ struct RawConfig {
     learner: bool,
     #[serde(default)]
     auto_bootstrap: bool,
+    #[serde(default)]
+    join_only: bool,
     listen: ListenConfig<String>,
     mysqld: Option<MysqldConfig>,
     #[serde(default)]
@@ -222,7 +224,8 @@ impl ConfigValidator<'_> {
             secrets: base_dir.join(raw.secrets),
             witness: raw.witness,
             learner: raw.learner,
-            auto_bootstrap: raw.auto_bootstrap,
+            auto_bootstrap: raw.auto_bootstrap && !raw.join_only,
+            join_only: raw.join_only,
             advertised: advertised_addresses(&listen, own),
             listen,
             mysqld,

@@ -64,6 +64,8 @@ pub struct Config {
     /// Whether the node with the lowest id bootstraps a cluster once all others have confirmed that
     /// they are empty. Default: false.
     pub auto_bootstrap: bool,
+    /// Whether this node never bootstraps a cluster, because it was added to an existing one. Default: false.
+    pub join_only: bool,
     pub listen: ListenConfig,
     pub mysqld: MysqldConfig,
     /// The addresses of the other nodes, by node id. An entry for this node itself is excluded.

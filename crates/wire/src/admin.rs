@@ -150,6 +150,7 @@ impl From<&NodeStatusReport> for v1::NodeStatusReply {
             pending_checks: None,
             late_values: None,
             initial_members: Vec::new(),
+            has_orphaned_data: false,
         }
     }
 }

@@ -41,6 +41,9 @@ pub(crate) async fn find_cluster<N: Net, H: Host>(
     listeners: &mut Listeners,
 ) -> Result<PendingBootstrap, StartError> {
     let config = finder.config;
+    if bootstrap && config.join_only {
+        return Err(BootstrapError::JoinOnly.into());
+    }
     let mut pending = PendingBootstrap {
         initializes_raft: bootstrap,
         baseline: None,
@@ -54,6 +57,8 @@ pub(crate) async fn find_cluster<N: Net, H: Host>(
         identity.cluster = Some(finder.new_cluster_id(data.host, random).await?);
     } else {
         let mut waiting = UnjoinedNodeService::new(config, identity.incarnation);
+        waiting.has_orphaned_data =
+            data.host.datadir_exists() && !matches!(data.host.read_marker(), Ok(None));
         if is_automatic && !data.host.datadir_exists() {
             waiting.confirm_empty(initial_members(config));
         }

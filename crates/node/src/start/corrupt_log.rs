@@ -59,6 +59,7 @@ pub async fn wait_for_primary_elsewhere<N: Net>(
         port.incoming = Box::pin(futures_util::stream::empty());
     }
     let mut service = UnjoinedNodeService::new(config, Incarnation::default());
+    service.has_orphaned_data = true;
     service.set_message(format!(
         "{corruption}; this node will rejoin with a new log once the others have a primary"
     ));

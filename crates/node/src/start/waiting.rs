@@ -51,6 +51,8 @@ const BOOTSTRAP_HINT: &str = ". If the cluster is new, bootstrap exactly one nod
 pub(crate) struct UnjoinedNodeService {
     report: NodeStatusReport,
     initial_members: Vec<u64>,
+    /// Whether the node has a cluster's data without a usable Raft log. No peer may then bootstrap.
+    pub(crate) has_orphaned_data: bool,
 }
 
 impl UnjoinedNodeService {
@@ -64,7 +66,7 @@ impl UnjoinedNodeService {
             message: format!(
                 "not in a cluster yet, waiting for a peer that belongs to one: {}{}",
                 peer_names.join(", "),
-                if config.auto_bootstrap {
+                if config.auto_bootstrap || config.join_only {
                     ""
                 } else {
                     BOOTSTRAP_HINT
@@ -87,6 +89,7 @@ impl UnjoinedNodeService {
         Self {
             report,
             initial_members: Vec::new(),
+            has_orphaned_data: false,
         }
     }
 
@@ -189,6 +192,7 @@ impl Admin for UnjoinedNodeService {
     async fn node_status(&self, _: Request<NodeStatusRequest>) -> RpcResult<NodeStatusReply> {
         Ok(Response::new(NodeStatusReply {
             initial_members: self.initial_members.clone(),
+            has_orphaned_data: self.has_orphaned_data,
             ..(&self.report).into()
         }))
     }

@@ -2285,6 +2285,9 @@ pub struct NodeStatusReply {
     /// for an automatic bootstrap, and has neither a cluster nor any data.
     #[prost(uint64, repeated, tag = "73")]
     pub initial_members: ::prost::alloc::vec::Vec<u64>,
+    /// Set by a node that has a cluster's data, but has lost the Raft log that names the cluster.
+    #[prost(bool, tag = "74")]
+    pub has_orphaned_data: bool,
 }
 /// A record of an executed admin request, shared with all nodes for their event timelines.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

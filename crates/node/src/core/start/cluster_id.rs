@@ -7,6 +7,7 @@ use quorate_config::Config;
 use quorate_mysqld::Host;
 use quorate_net::{ClusterTls, Net};
 use quorate_types::{ClusterId, NodeId, SplitMix64};
+use quorate_wire::v1::NodeStatusRequest;
 
 use crate::core::peers::clients::{admin_client, fetch_report};
 
@@ -42,6 +43,16 @@ pub enum BootstrapError {
     Host(#[from] quorate_mysqld::DatadirOrProcessError),
     #[error("a witness has no data: bootstrap the cluster on a node that runs mysqld")]
     Witness,
+    #[error(
+        "this node was added to an existing cluster: start it without --bootstrap. To create a new \
+         cluster from it, first remove `join_only` from its config file"
+    )]
+    JoinOnly,
+    #[error(
+        "node {0} still has the data of a cluster: recover that cluster, or stop node {0} and move \
+         its directory aside"
+    )]
+    PeerHasData(NodeId),
     #[error("this node already belongs to cluster {0}: start it without --bootstrap")]
     AlreadyMember(ClusterId),
 }
@@ -70,8 +81,18 @@ impl<'a, N: Net> ClusterFinder<'a, N> {
         if host.datadir_exists() && host.read_marker()?.is_some() {
             return Err(BootstrapError::DataDirHasMarker);
         }
-        if let Some((node, cluster)) = self.find_peer_in_cluster(PEER_CHECK_TIMEOUT).await {
-            return Err(BootstrapError::PeerHasCluster { node, cluster });
+        for (&node, peer) in &self.config.peers {
+            let mut client = admin_client(self.net, self.tls, node, peer.dial_grpc());
+            let request = client.node_status(NodeStatusRequest {});
+            let Ok(Ok(reply)) = tokio::time::timeout(PEER_CHECK_TIMEOUT, request).await else {
+                continue;
+            };
+            if let Some(cluster) = reply.get_ref().cluster_id.map(ClusterId) {
+                return Err(BootstrapError::PeerHasCluster { node, cluster });
+            }
+            if reply.get_ref().has_orphaned_data {
+                return Err(BootstrapError::PeerHasData(node));
+            }
         }
         Ok(ClusterId::generate(random.next_u64(), true))
     }
