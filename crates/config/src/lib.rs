@@ -12,6 +12,7 @@ mod hooks;
 mod log_filter;
 mod problem;
 mod read;
+mod recorded_peers;
 mod retention;
 mod secrets;
 mod source;

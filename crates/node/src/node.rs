@@ -129,7 +129,8 @@ impl Node {
             server_version: &parts.server_version,
             secrets: &secrets,
         };
-        let finder = ClusterFinder::new(&parts.net, &config, tls.as_ref());
+        let search_config = config.with_recorded_peers();
+        let finder = ClusterFinder::new(&parts.net, &search_config, tls.as_ref());
         let (id, rng) = (&mut identity, &mut random);
         let found = find_cluster(finder, &data, bootstrap, id, &mut disk, rng, &mut listeners);
         let bootstrap = Box::pin(found).await?;

@@ -6,5 +6,6 @@
 pub(crate) mod bootstrap;
 pub(crate) mod corrupt_log;
 pub(crate) mod listeners;
+pub(crate) mod member_file;
 pub(crate) mod preflight;
 pub(crate) mod waiting;

@@ -46,6 +46,7 @@ use crate::settings::shared_settings::SettingsSynchronizer;
 use crate::settings::statement_settings::AlterAndSettingsRpcService;
 use crate::shutdown::ClientDrain;
 use crate::start::listeners::Listeners;
+use crate::start::member_file;
 use crate::tasks::BackgroundTasks;
 use crate::verify::ConsistencyChecker;
 use crate::verify::late_values::LateValueTracker;
@@ -136,6 +137,7 @@ pub(crate) fn start_components<N: Net, H: Host>(
     let status = ClusterViewBuilder::start(local_view.clone(), reports, context, tasks);
     let membership = MembershipController::start(context, tasks);
     ClusterJoinTask::start(context, &membership, tasks);
+    tasks.spawn(member_file::keep_current(context.clone()));
 
     // The gRPC, health check and HTTP endpoints.
     let exporter = BinlogExporter::new(context, server.net.clone(), local_feed);

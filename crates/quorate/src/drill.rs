@@ -130,7 +130,11 @@ enum FaultKind {
 }
 
 pub(crate) async fn run(args: &DrillArgs) -> anyhow::Result<()> {
-    let config = Config::load(&args.config)?;
+    let mut config = Config::load(&args.config)?;
+    let members = config.recorded_peers();
+    if !members.is_empty() {
+        config.peers = members;
+    }
     let endpoint = args.write_endpoint(&config)?;
     let password = read_password_file(&args.password_file()?)?;
     let database = HeartbeatDatabase::new(endpoint, &args.user, password, &args.database);

@@ -426,6 +426,7 @@ async fn start(
         false => server_parts(&config, runtimes).await?,
     };
     let started = Box::pin(Node::start(config.clone(), secrets, parts, bootstrap)).await;
+    let config = config.with_recorded_peers();
     if let Err(error) = &started
         && let Some(corruption) = find_log_corruption(error)
         && !config.peers.is_empty()

@@ -173,7 +173,7 @@ async fn send_accept_errant(
 }
 
 async fn run_force_new_cluster(config: &Path, args: &RecoverArgs) -> anyhow::Result<()> {
-    let config = Config::load(config)?;
+    let config = Config::load(config)?.with_recorded_peers();
     eprintln!("{NEW_CLUSTER_WARNING}\n");
     let parts = server_parts(&config, &NodeRuntimes::current()).await?;
     let confirmed = args.confirm_others_lost;

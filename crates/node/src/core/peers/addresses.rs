@@ -23,17 +23,21 @@ pub(crate) struct AddressBook {
     /// For each node, how often the address was rotated because the current one did not respond.
     rotations: Mutex<BTreeMap<NodeId, usize>>,
     /// Leader addresses that other nodes reported. A node that was offline may know only an
-    /// outdated address.
+    /// outdated address. Initially, the recorded members that the configuration does not list.
     hints: Mutex<BTreeMap<NodeId, Endpoint>>,
 }
 
 impl AddressBook {
     pub(crate) fn new(config: Arc<Config>) -> Arc<Self> {
+        let recorded = config
+            .recorded_peers()
+            .into_iter()
+            .filter(|(id, _)| !config.peers.contains_key(id));
         Arc::new(Self {
+            hints: Mutex::new(recorded.map(|(id, peer)| (id, peer.grpc)).collect()),
             config,
             state: OnceLock::new(),
             rotations: Mutex::default(),
-            hints: Mutex::default(),
         })
     }
 
@@ -47,7 +51,14 @@ impl AddressBook {
     /// ones.
     pub(crate) fn nodes(&self) -> BTreeSet<NodeId> {
         let members = self.members();
-        let listed = members.keys().chain(self.config.peers.keys()).copied();
+        let hints = lock(&self.hints);
+        // Without a log, the recorded members may be the only nodes that still exist.
+        let hinted = hints.keys().filter(|_| members.is_empty());
+        let listed = members
+            .keys()
+            .chain(self.config.peers.keys())
+            .chain(hinted)
+            .copied();
         let is_removed = |node: &NodeId| {
             let member = members.get(node);
             member.is_some_and(|member| member.standing == Standing::Removed)
