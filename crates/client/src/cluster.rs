@@ -9,6 +9,7 @@ mod client_certificate;
 pub mod credentials;
 pub mod demo_location;
 pub mod discovery;
+pub mod members;
 pub mod nodes;
 pub mod peer_port;
 pub(crate) mod protocol_probe;

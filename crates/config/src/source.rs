@@ -9,6 +9,7 @@ use toml::Table;
 #[derive(Clone)]
 pub struct ConfigSource {
     path: PathBuf,
+    text: String,
     loaded: Table,
 }
 
@@ -22,7 +23,16 @@ impl std::fmt::Debug for ConfigSource {
 impl ConfigSource {
     pub(super) fn new(path: PathBuf, text: &str) -> Self {
         let loaded = text.parse().unwrap_or_default();
-        Self { path, loaded }
+        Self {
+            path,
+            text: text.to_owned(),
+            loaded,
+        }
+    }
+
+    #[must_use]
+    pub fn text(&self) -> &str {
+        &self.text
     }
 
     #[must_use]

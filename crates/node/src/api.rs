@@ -19,3 +19,4 @@ pub(crate) mod probe;
 pub(crate) mod restart;
 pub(crate) mod server_check;
 mod settings;
+mod template;

@@ -21,6 +21,7 @@ use crate::demo::DemoArgs;
 use crate::drill::DrillArgs;
 use crate::history::HistoryArgs;
 use crate::init::InitArgs;
+use crate::init::add_node::AddNodeArgs;
 use crate::load::DumpImportArgs;
 use crate::manual::ManualArgs;
 use crate::members::MembersCommand;
@@ -71,6 +72,7 @@ pub(crate) enum Command {
     /// Show or change MySQL's settings.
     #[command(subcommand)]
     Settings(SettingsCommand),
+    AddNode(AddNodeArgs),
     Alter(AlterArgs),
     /// Replicate between a cluster and an external MySQL server or cluster, and switch writes
     /// between them.

@@ -5,6 +5,7 @@
 //! command contacts no other machine; it prints the shell commands that install the files.
 
 mod add;
+pub(crate) mod add_node;
 mod instructions;
 mod node_config;
 mod operations;
@@ -31,7 +32,7 @@ use report::GeneratedClusterFilesReport;
 ///
 /// With --add, generates the files for machines that join an existing cluster. All nodes then get a
 /// new certificate for their application ports that includes the new machines. The old certificate
-/// is kept next to it.
+/// is kept next to it. For a running cluster, `quorate add-node` takes fewer steps.
 #[derive(Debug, clap::Args)]
 pub(crate) struct InitArgs {
     /// Comma-separated host names or IP addresses at which the nodes reach each other. The first

@@ -122,6 +122,7 @@ fn execute(command: Command) -> anyhow::Result<()> {
         Command::History(args) => block_on(history::run(&args)),
         Command::Restart(args) => block_on(restart::run(&args)),
         Command::Settings(args) => block_on(settings::run(&args)),
+        Command::AddNode(args) => block_on(init::add_node::run(&args)),
         Command::Alter(args) => block_on(alter::run(&args)),
         Command::Follow(command) => block_on(follow::run(command)),
         Command::Recover(args) => block_on(recover::run(&args)),

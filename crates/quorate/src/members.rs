@@ -3,23 +3,18 @@
 mod report;
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::bail;
 use clap::Subcommand;
 use quorate_client::cluster::address::NodeAddressArgs;
-use quorate_client::cluster::admin;
+use quorate_client::cluster::members::{change_members, fetch_members};
 use quorate_client::cluster::status::fetch;
 use quorate_client::output::json::OutputArgs;
 use quorate_net::Endpoint;
-use quorate_types::{Member, NodeId, Standing};
+use quorate_types::{Incarnation, Member, NodeId, Standing};
+use quorate_wire::v1::AddMember;
 use quorate_wire::v1::change_member_request::Change;
-use quorate_wire::v1::{AddMember, ChangeMemberRequest, MembersRequest};
 use report::{MemberList, MembershipChangeKind, MembershipChangeReport};
-
-/// Timeout of a membership change. A change takes several Raft commits, and removing the primary
-/// also takes a switchover.
-const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MembersCommand {
@@ -101,6 +96,7 @@ pub(crate) async fn run(command: MembersCommand) -> anyhow::Result<()> {
                 node: args.id,
                 address: args.grpc.to_string(),
                 gate_address: args.gate.to_string(),
+                votes: false,
             };
             request_change(&args.at, Change::Add(add), args.output).await
         }
@@ -129,7 +125,9 @@ async fn remove(args: &RemoveArgs) -> anyhow::Result<()> {
 
 /// Returns the number of voters that remain after removing `node`, or `None` if it is not a voter.
 fn voters_without(members: &BTreeMap<NodeId, Member>, node: NodeId) -> Option<usize> {
-    let is_voter = |member: &Member| member.standing == Standing::Voter;
+    let is_voter = |member: &Member| {
+        member.standing == Standing::Voter && member.incarnation != Incarnation::default()
+    };
     let others = members
         .iter()
         .filter(|(id, member)| **id != node && is_voter(member));
@@ -137,12 +135,6 @@ fn voters_without(members: &BTreeMap<NodeId, Member>, node: NodeId) -> Option<us
         .get(&node)
         .is_some_and(is_voter)
         .then(|| others.count())
-}
-
-async fn fetch_members(at: &NodeAddressArgs) -> anyhow::Result<BTreeMap<NodeId, Member>> {
-    let reply = admin::call(at, async |client| client.members(MembersRequest {}).await).await?;
-    let members: Result<_, _> = reply.members.into_iter().map(TryInto::try_into).collect();
-    members.with_context(|| format!("failed to parse the response from {}", at.addr))
 }
 
 async fn request_change(
@@ -155,28 +147,10 @@ async fn request_change(
         Change::Promote(node) => (MembershipChangeKind::Promote, *node),
         Change::Remove(node) => (MembershipChangeKind::Remove, *node),
     };
-    let request = ChangeMemberRequest {
-        change: Some(change),
-        by: Some(admin::requester()),
-    };
-    let call = admin::call(at, async |client| client.change_member(request).await);
-    let timeout_secs = CHANGE_TIMEOUT.as_secs();
-    let reply = tokio::time::timeout(CHANGE_TIMEOUT, call)
-        .await
-        .with_context(|| {
-            format!(
-                "{} did not respond within {timeout_secs} s; the change may have been applied, so check \
-                 `quorate members list`",
-                at.addr
-            )
-        })??;
-    if !reply.accepted {
-        bail!("refused: {}", reply.text);
-    }
     let report = MembershipChangeReport {
         action,
         node,
-        message: reply.text,
+        message: change_members(at, change).await?,
     };
     output.print(&report, |report| format!("{}\n", report.message))
 }
@@ -201,6 +175,7 @@ mod tests {
         ];
         let member = |standing| Member {
             standing,
+            incarnation: Incarnation(1),
             ..Member::default()
         };
         let members = (1..).map(NodeId).zip(standings.map(member)).collect();

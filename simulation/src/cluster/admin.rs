@@ -92,6 +92,7 @@ impl Cluster {
             node: node.0,
             address: address(node, GRPC_PORT),
             gate_address: address(node, GATE_PORT),
+            votes: false,
         };
         let description = format!("n{through}: add n{node}");
         self.change_members(through, description, Change::Add(add));

@@ -16,6 +16,7 @@ use rcgen::{
 /// Base name of the certificate and key files for the application ports, and their name in
 /// `quorate certs --add`.
 pub const APPLICATIONS_CERT_NAME: &str = "applications";
+pub(super) const CA_NAME: &str = "Quorate cluster";
 const SERVER_AUTH: ExtendedKeyUsagePurpose = ExtendedKeyUsagePurpose::ServerAuth;
 const CLIENT_AUTH: ExtendedKeyUsagePurpose = ExtendedKeyUsagePurpose::ClientAuth;
 
@@ -138,9 +139,7 @@ pub fn write_files(out: &Path, files: &[GeneratedFile]) -> anyhow::Result<()> {
 fn ca_params() -> CertificateParams {
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-    params
-        .distinguished_name
-        .push(DnType::CommonName, "Quorate cluster");
+    params.distinguished_name.push(DnType::CommonName, CA_NAME);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params
 }

@@ -14,8 +14,8 @@ use quorate_wire::v1::{
     ForceServerRequest, HistoryReply, HistoryRequest, HoldReply, HoldRequest, JoinReply,
     JoinRequest, JudgeServerReply, JudgeServerRequest, LeaderHint, MembersReply, MembersRequest,
     NodeStatusReply, NodeStatusRequest, OrderedBy, RestartReply, RestartRequest, SettingsReply,
-    SettingsRequest, StatusReply, StatusRequest, SwitchoverReply, SwitchoverRequest, VerdictReply,
-    VerdictRequest, VerifyRequest,
+    SettingsRequest, StatusReply, StatusRequest, SwitchoverReply, SwitchoverRequest, TemplateReply,
+    TemplateRequest, VerdictReply, VerdictRequest, VerifyRequest,
 };
 use tokio::time::{Instant, sleep};
 use tokio_stream::wrappers::ReceiverStream;
@@ -28,6 +28,7 @@ use crate::api::backup::BackupService;
 use crate::api::export::{BinlogExporter, ExportStreamItem};
 use crate::api::installation::{self, InstallationStream};
 use crate::api::server_check::check_server;
+use crate::api::template;
 use crate::api::{restart, settings};
 use crate::core::context::NodeContext;
 use crate::core::jobs::connection_hold;
@@ -175,6 +176,12 @@ impl Admin for AdminService {
         ))
         .await
         .map(Response::new)
+    }
+
+    async fn template(&self, request: Request<TemplateRequest>) -> RpcResult<TemplateReply> {
+        template::handle(&self.context, require_node_caller(request)?)
+            .await
+            .map(Response::new)
     }
 
     async fn switchover(&self, request: Request<SwitchoverRequest>) -> RpcResult<SwitchoverReply> {

@@ -59,7 +59,9 @@ impl AdminService {
         let (node, description, result) = match change {
             Change::Add(add) => {
                 let node = NodeId(add.node);
-                let added = self.membership.add(node, add.address, add.gate_address);
+                let added = self
+                    .membership
+                    .add(node, add.address, add.gate_address, add.votes);
                 (node, format!("add node {node}"), added.await)
             }
             Change::Promote(node) => {

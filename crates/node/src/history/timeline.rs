@@ -49,6 +49,7 @@ pub(crate) struct EventTimeline {
     changes: VecDeque<PrimaryChange>,
     nodes: BTreeMap<NodeId, DebouncedValue<(Role, bool)>>,
     standings: BTreeMap<NodeId, Standing>,
+    is_learner: BTreeMap<NodeId, DebouncedValue<bool>>,
     /// Whether this node has a warning, by kind.
     warnings: BTreeMap<String, DebouncedValue<bool>>,
 }
@@ -87,6 +88,23 @@ impl EventTimeline {
             .collect();
         self.nodes.retain(|id, _| view.nodes.contains_key(id));
         for (id, node) in &view.nodes {
+            // A node that has not received the log yet takes all nodes for learners.
+            if !members.is_empty()
+                && let Some((Some(true), since)) = self
+                    .is_learner
+                    .entry(*id)
+                    .or_default()
+                    .observe(node.learner, now)
+            {
+                events.push((
+                    event(
+                        HistoryEventKind::Members,
+                        *id,
+                        format!("node {id} became a voter"),
+                    ),
+                    since,
+                ));
+            }
             let healthy = node.healthy && !node.is_stale;
             let state = self.nodes.entry(*id).or_default();
             if let Some((_, since)) = state.observe((node.role, healthy), now) {

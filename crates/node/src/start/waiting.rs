@@ -18,8 +18,8 @@ use quorate_wire::v1::{
     ForceServerRequest, HistoryReply, HistoryRequest, HoldReply, HoldRequest, JoinReply,
     JoinRequest, JudgeServerReply, JudgeServerRequest, MembersReply, MembersRequest,
     NodeStatusReply, NodeStatusRequest, RestartReply, RestartRequest, SettingsReply,
-    SettingsRequest, StatusReply, StatusRequest, SwitchoverReply, SwitchoverRequest, VerdictReply,
-    VerdictRequest, VerifyRequest,
+    SettingsRequest, StatusReply, StatusRequest, SwitchoverReply, SwitchoverRequest, TemplateReply,
+    TemplateRequest, VerdictReply, VerdictRequest, VerifyRequest,
 };
 use quorate_wire::{NodeStatusReport, RaftRole};
 use tokio::sync::oneshot;
@@ -213,6 +213,10 @@ impl Admin for UnjoinedNodeService {
     }
 
     async fn settings(&self, _: Request<SettingsRequest>) -> RpcResult<SettingsReply> {
+        Err(self.not_in_cluster())
+    }
+
+    async fn template(&self, _: Request<TemplateRequest>) -> RpcResult<TemplateReply> {
         Err(self.not_in_cluster())
     }
 

@@ -19,6 +19,7 @@ pub(super) const GROUPS: &[(&str, &[&str])] = &[
             "restart",
             "settings",
             "switchover",
+            "add-node",
             "members",
             "alter",
         ],

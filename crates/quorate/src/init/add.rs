@@ -35,6 +35,9 @@ fn add(
     cluster: &ClusterConfigDirectory,
     machines: &[NodeIdHostAndRole],
 ) -> anyhow::Result<Vec<PathBuf>> {
+    for dir in machines.iter().map(|machine| out.join(machine.dir_name())) {
+        ensure!(!dir.exists(), "{} already exists", dir.display());
+    }
     let authority = CertificateAuthority::load(out)?;
     let secrets = cluster.secrets()?;
     let app_cert = authority.issue_applications(cluster.port_cert_names(machines)?)?;
@@ -62,7 +65,7 @@ fn add(
     Ok(paths)
 }
 
-fn new_node_dirs(
+pub(super) fn new_node_dirs(
     out: &Path,
     cluster: &ClusterConfigDirectory,
     machines: &[NodeIdHostAndRole],
@@ -75,7 +78,6 @@ fn new_node_dirs(
     let mut dirs = Vec::new();
     for machine in machines {
         let dir = out.join(machine.dir_name());
-        ensure!(!dir.exists(), "{} already exists", dir.display());
         let template = cluster.template_for(machine);
         let text = node_config::render(template, machine, &cluster.addresses(machines))?;
         let config = Config::parse(&text, &dir).map_err(|findings| {

@@ -75,7 +75,9 @@ alter_table = "online_or_plain"
     if !machine.witness {
         text.push_str(MYSQLD_SECTION);
     }
-    text.push_str("\n# How the nodes reach each other. Keep this identical on all nodes.\n");
+    text.push_str(
+        "\n# How the first nodes reach each other. They learn of later ones from the cluster.\n",
+    );
     for (index, peer) in machines.iter().enumerate() {
         if index > 0 {
             text.push('\n');

@@ -1836,6 +1836,20 @@ pub struct ServerSetting {
     pub is_customized: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TemplateRequest {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TemplateReply {
+    /// The text of the config file at the node's start.
+    #[prost(string, tag = "1")]
+    pub config: ::prost::alloc::string::String,
+    /// The certificate of the application ports as PEM, if there is one.
+    #[prost(string, tag = "2")]
+    pub application_certificate: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StatusRequest {}
 /// The status of the cluster as one node sees it.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2547,6 +2561,9 @@ pub struct AddMember {
     pub address: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub gate_address: ::prost::alloc::string::String,
+    /// Whether the node becomes a voter as soon as it has caught up with the log. Older leaders ignore this.
+    #[prost(bool, tag = "4")]
+    pub votes: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangeMemberReply {
@@ -3146,6 +3163,27 @@ pub mod admin_client {
             req.extensions_mut().insert(GrpcMethod::new("quorate.v1.Admin", "Settings"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns the configuration that a node runs with, for a new node. Any node forwards the request.
+        pub async fn template(
+            &mut self,
+            request: impl tonic::IntoRequest<super::TemplateRequest>,
+        ) -> std::result::Result<tonic::Response<super::TemplateReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.v1.Admin/Template",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("quorate.v1.Admin", "Template"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Returns this node's own status.
         pub async fn node_status(
             &mut self,
@@ -3663,6 +3701,11 @@ pub mod admin_server {
             &self,
             request: tonic::Request<super::SettingsRequest>,
         ) -> std::result::Result<tonic::Response<super::SettingsReply>, tonic::Status>;
+        /// Returns the configuration that a node runs with, for a new node. Any node forwards the request.
+        async fn template(
+            &self,
+            request: tonic::Request<super::TemplateRequest>,
+        ) -> std::result::Result<tonic::Response<super::TemplateReply>, tonic::Status>;
         /// Returns this node's own status.
         async fn node_status(
             &self,
@@ -4082,6 +4125,49 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = SettingsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.v1.Admin/Template" => {
+                    #[allow(non_camel_case_types)]
+                    struct TemplateSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::TemplateRequest>
+                    for TemplateSvc<T> {
+                        type Response = super::TemplateReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::TemplateRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::template(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = TemplateSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -281,12 +281,13 @@ impl MembershipController {
         guard.map_err(|_| MemberChangeError::ChangeInProgress)
     }
 
-    /// Allows a node that is not in the configuration file to join as a learner.
+    /// Allows a node that is not in the configuration file to join. If it `votes`, [`Self::join`] promotes it.
     pub(crate) async fn add(
         &self,
         node: NodeId,
         address: String,
         gate_address: String,
+        votes: bool,
     ) -> Result<String, MemberChangeError> {
         for address in [&address, &gate_address] {
             let endpoint: Result<Endpoint, _> = address.parse();
@@ -308,12 +309,19 @@ impl MembershipController {
         let member = Member {
             address,
             gate_address,
-            standing: Standing::Learner,
+            standing: if votes {
+                Standing::Voter
+            } else {
+                Standing::Learner
+            },
             ..existing.cloned().unwrap_or_default()
         };
         let after = with_member(&members, node, member);
         self.commit(&leadership, &after).await?;
         tracing::info!(%node, "added member, which may now join as a learner");
+        if votes {
+            return Ok(format!("node {node} was added: start it"));
+        }
         Ok(format!(
             "node {node} was added: start it, and it joins as a learner. Then run `quorate members \
              promote` to make it a voter"
