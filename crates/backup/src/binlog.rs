@@ -1,6 +1,7 @@
-//! The `quorate binlog` commands: inspect a server's local binlog, or export accepted transactions
+//! The `quorate binlog` commands: search the archive, inspect a server's local binlog, or export accepted transactions
 //! as binlog files.
 
+mod find;
 mod report;
 
 use std::fs::File;
@@ -19,11 +20,13 @@ use quorate_types::{Gtid, GtidSet};
 use quorate_wire::v1::ExportRequest;
 use tokio::time::Instant;
 
+pub use self::find::{FindArgs, find};
 use self::report::{BinlogExportReport, BinlogInspectReport};
 use crate::store::parse_gtid_set;
 
 #[derive(Debug, Subcommand)]
 pub enum BinlogCommand {
+    Find(FindArgs),
     Inspect(InspectArgs),
     Export(ExportArgs),
 }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::ensure;
 use quorate_client::output::json::OutputArgs;
 use quorate_client::output::time::elapsed_ms;
+use quorate_types::Gtid;
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -36,6 +37,9 @@ pub struct RestoreArgs {
     /// include, as UUID:NUMBER [default: the end of the archive].
     #[arg(long, value_name = "TIME|GTID")]
     pub(crate) at: Option<String>,
+    /// Restore everything that precedes this transaction, as listed by `quorate binlog find`.
+    #[arg(long, value_name = "GTID", conflicts_with = "at")]
+    before: Option<Gtid>,
     /// The data directory to create; must be empty or not exist.
     #[arg(long, value_name = "DATADIR")]
     pub out: PathBuf,
@@ -64,7 +68,9 @@ struct RestoreReport {
 pub async fn run(args: &RestoreArgs) -> anyhow::Result<()> {
     let started = Instant::now();
     let target = match &args.at {
-        None => RestoreTarget::Latest,
+        None => args
+            .before
+            .map_or(RestoreTarget::Latest, RestoreTarget::Before),
         Some(text) => {
             let (target, description) = RestoreTarget::parse(text)?;
             eprintln!("restoring {description}");

@@ -50,6 +50,14 @@ pub enum XaOrUntrackedStatement {
     UntrackedStatement(String),
 }
 
+/// The numbers of rows that a transaction changed in one table.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ChangedRowCounts {
+    pub inserted: u64,
+    pub updated: u64,
+    pub deleted: u64,
+}
+
 /// Collects the keys of the rows that one transaction changed in a table. The transaction may
 /// arrive in chunks of any size.
 ///
@@ -59,6 +67,8 @@ pub struct ChangedKeyScanner<'t> {
     table: &'t ChangeTrackedTable,
     /// Whether the key columns are those that a foreign key references (see [`Self::for_parent`]).
     is_parent: bool,
+    /// Set if rows are only counted, which works with any definition of the table.
+    counts: Option<ChangedRowCounts>,
     algorithm: ChecksumAlgorithm,
     /// Buffered start of an incomplete event.
     pending: Vec<u8>,
@@ -82,6 +92,7 @@ impl<'t> ChangedKeyScanner<'t> {
         Self {
             table,
             is_parent: false,
+            counts: None,
             algorithm,
             pending: Vec::new(),
             table_map: None,
@@ -103,6 +114,20 @@ impl<'t> ChangedKeyScanner<'t> {
             is_parent: true,
             ..Self::new(table, algorithm)
         }
+    }
+
+    /// Returns a scanner that counts the changed rows instead of collecting their keys. It uses only the table's name.
+    #[must_use]
+    pub fn counting(table: &'t ChangeTrackedTable, algorithm: ChecksumAlgorithm) -> Self {
+        Self {
+            counts: Some(ChangedRowCounts::default()),
+            ..Self::new(table, algorithm)
+        }
+    }
+
+    #[must_use]
+    pub fn counts(&self) -> ChangedRowCounts {
+        self.counts.unwrap_or_default()
     }
 
     /// Scans the next bytes of the transaction.
@@ -166,7 +191,10 @@ impl<'t> ChangedKeyScanner<'t> {
                 self.written_schemas.insert(map.schema.clone());
                 let is_tracked = map.schema == self.table.schema.as_bytes()
                     && map.name == self.table.name.as_bytes();
-                if is_tracked && map.column_count() != self.table.column_count {
+                if is_tracked
+                    && self.counts.is_none()
+                    && map.column_count() != self.table.column_count
+                {
                     return Err(EventError::Malformed("column count"));
                 }
                 if is_tracked
@@ -289,6 +317,14 @@ impl<'t> ChangedKeyScanner<'t> {
             if let Some(present) = head.present_after {
                 map.skip_partial_json_bits(event_type, &mut cursor)?;
                 read_key(columns, map, &mut cursor, present, &mut after)?;
+            }
+            if let Some(counts) = &mut self.counts {
+                *match event_type {
+                    EventType::WRITE_ROWS => &mut counts.inserted,
+                    EventType::DELETE_ROWS => &mut counts.deleted,
+                    _ => &mut counts.updated,
+                } += 1;
+                continue;
             }
             if self.is_parent && event_type != EventType::DELETE_ROWS && before == after {
                 continue;

@@ -58,7 +58,7 @@ pub use boundary::{
 };
 pub use chained_updates::BlobUpdateEventSplitter;
 pub use changed_keys::{
-    ChangeTrackedTable, ChangedKeyScanner, RowKeyValues, XaOrUntrackedStatement,
+    ChangeTrackedTable, ChangedKeyScanner, ChangedRowCounts, RowKeyValues, XaOrUntrackedStatement,
 };
 pub use checksum::{HEAD_BYTES, TransactionChecksummer};
 pub use classify::{RollbackBlocker, RollbackEligibility, RollbackableTxnKind};

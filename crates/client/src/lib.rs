@@ -10,3 +10,4 @@ pub mod cluster;
 pub mod files;
 pub mod local_host;
 pub mod output;
+pub mod table_name;

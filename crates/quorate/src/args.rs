@@ -93,7 +93,7 @@ pub(crate) enum Command {
     /// table is locked, but commits pause briefly for each range. The exit code is 1 if a table
     /// differs or could not be compared.
     Verify(VerifyArgs),
-    /// Inspect and export binlogs.
+    /// Search, inspect and export binlogs.
     #[command(subcommand)]
     Binlog(BinlogCommand),
     Recover(RecoverArgs),

@@ -97,6 +97,7 @@ fn execute(command: Command) -> anyhow::Result<()> {
         Command::Passwords(command) => block_on(passwords::run(&command)),
         Command::Binlog(BinlogCommand::Inspect(args)) => block_on(binlog::inspect(args)),
         Command::Binlog(BinlogCommand::Export(args)) => block_on(binlog::export(args)),
+        Command::Binlog(BinlogCommand::Find(args)) => binlog::find(&args),
         Command::Check(args) => block_on(check::run(&args)),
         Command::Verify(args) => block_on(verify::run(&args)),
         Command::Certs(args) => certs::run(&args),

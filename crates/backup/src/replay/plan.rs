@@ -213,7 +213,11 @@ impl BackupsAndBinlogArchive {
             });
             read_bytes += file.bytes;
             let end = match target {
-                RestoreTarget::Gtid(gtid) if file.gtids()?.contains(gtid) => target,
+                RestoreTarget::Gtid(gtid) | RestoreTarget::Before(gtid)
+                    if file.gtids()?.contains(gtid) =>
+                {
+                    target
+                }
                 RestoreTarget::Time(_) if read + 1 == files.len() => target,
                 _ => RestoreTarget::Latest,
             };
@@ -226,7 +230,7 @@ impl BackupsAndBinlogArchive {
             self.check_archive_tail(&mut plan);
         }
         match target {
-            RestoreTarget::Gtid(gtid) => {
+            RestoreTarget::Gtid(gtid) | RestoreTarget::Before(gtid) => {
                 bail!("{gtid} is not in the archive. {}", self.describe_ranges()?)
             }
             RestoreTarget::Latest if chain.ends_at_gap => {
@@ -272,7 +276,9 @@ impl BackupsAndBinlogArchive {
             let is_usable = match target {
                 RestoreTarget::Latest => true,
                 RestoreTarget::Time(at) => manifest.ended <= at,
-                RestoreTarget::Gtid(gtid) => !manifest.possible_gtids()?.contains(gtid),
+                RestoreTarget::Gtid(gtid) | RestoreTarget::Before(gtid) => {
+                    !manifest.possible_gtids()?.contains(gtid)
+                }
             };
             if is_usable {
                 return Ok(backup);

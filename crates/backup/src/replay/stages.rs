@@ -218,7 +218,7 @@ impl BinlogReplayPlanner<'_> {
                 RestoreTarget::Time(at) => {
                     at.timestamp_micros() >= i64::try_from(at_us).unwrap_or(i64::MAX)
                 }
-                RestoreTarget::Gtid(_) => false,
+                RestoreTarget::Gtid(_) | RestoreTarget::Before(_) => false,
             };
         }
         BinlogReplayStages {

@@ -21,6 +21,8 @@ pub enum RestoreTarget {
     Time(DateTime<Utc>),
     /// Everything up to and including this transaction.
     Gtid(Gtid),
+    /// Everything that precedes this transaction.
+    Before(Gtid),
 }
 
 impl RestoreTarget {

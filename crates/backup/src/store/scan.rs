@@ -29,6 +29,7 @@ pub(crate) struct BinlogTransactionRange {
     pub(crate) end: u64,
     /// The time at which the client requested the commit, by the primary's clock.
     pub(crate) committed: DateTime<Utc>,
+    pub(crate) algorithm: ChecksumAlgorithm,
 }
 
 /// Summary of a scanned binlog file.
@@ -116,6 +117,7 @@ fn scan_file(
                     gtid: transaction.gtid,
                     start: transaction.start,
                     end: transaction.end,
+                    algorithm,
                     committed: committed_at(&event_reader, transaction.start, algorithm)?,
                 };
                 scan.gtids.insert(span.gtid);

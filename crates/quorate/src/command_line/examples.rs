@@ -68,6 +68,8 @@ pub(super) const EXAMPLES: &[(&str, &str, &str)] = &[
         "quorate add-node db4.example"),
     ("add-node", "Replace the lost node 3 with a new machine",
         "quorate add-node db4.example --replace 3"),
+    ("binlog find", "Find a mistake of the last two hours",
+        "quorate binlog find --from /var/backups/quorate --table shop.customers --since 2h"),
     ("switchover", "Make the replica with the least lag the primary",
         "quorate switchover"),
     ("switchover", "Make node 2 the primary",

@@ -47,7 +47,7 @@ impl BinlogRangesToReplay {
         }
         let needed_count = match target {
             RestoreTarget::Latest => spans.len(),
-            RestoreTarget::Gtid(gtid) => {
+            RestoreTarget::Gtid(gtid) | RestoreTarget::Before(gtid) => {
                 let last = spans.iter().position(|span| span.gtid == gtid);
                 last.map_or(spans.len(), |last| last + 1)
             }
@@ -70,7 +70,7 @@ impl BinlogRangesToReplay {
         let needs_lost = needed_count > intact_count
             || match target {
                 RestoreTarget::Latest => true,
-                RestoreTarget::Gtid(gtid) => lost.contains(gtid),
+                RestoreTarget::Gtid(gtid) | RestoreTarget::Before(gtid) => lost.contains(gtid),
                 RestoreTarget::Time(at) => at > safe_until,
             };
         let problem = (needs_lost && !lost.is_empty()).then(|| {
@@ -83,6 +83,8 @@ impl BinlogRangesToReplay {
             }
         });
         spans.truncate(needed_count);
+        // The excluded transaction counted as needed, so that damage just before it is noticed.
+        spans.pop_if(|last| target == RestoreTarget::Before(last.gtid));
         Ok(Self { spans, problem })
     }
 }
