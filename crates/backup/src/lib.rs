@@ -11,4 +11,5 @@ pub mod restore;
 mod store;
 
 pub use replay::RestoreWorkDir;
+pub use replay::restored_server::with_restored_server;
 pub use store::restore_target::RestoreTarget;

@@ -9,6 +9,7 @@ pub(crate) mod compare;
 pub(crate) mod keyring;
 pub(crate) mod plan;
 pub(crate) mod report;
+pub(crate) mod restored_server;
 pub(crate) mod server;
 pub(crate) mod stages;
 pub(crate) mod time_zone;
@@ -34,6 +35,7 @@ use quorate_storage::free_bytes;
 use crate::replay::keyring::{KeyringArgs, KeyringCopy};
 use crate::replay::plan::{BackupsAndBinlogArchive, RestorePlan};
 use crate::replay::report::{DamagedFilesError, RestoredDataSummary};
+use crate::replay::restored_server::RestoredStartOptions;
 use crate::replay::server::{RestoreMysqldController, RestoreResult};
 use crate::replay::stages::BinlogReplayStages;
 use crate::store::manifest::BackupManifest;
@@ -68,7 +70,18 @@ pub(crate) async fn restore(
 ) -> anyhow::Result<CompletedRestore> {
     let plan = run_interruptible(move |cancelled| sources.plan(target, cancelled)).await??;
     print_plan(&plan);
-    let installation = find_mysqld(mysqld, &plan.backup.manifest).await?;
+    let installation = find_mysqld(mysqld.clone(), &plan.backup.manifest.server_version).await?;
+    let fixed = plan
+        .backup
+        .manifest
+        .settings
+        .iter()
+        .map(|(name, value)| format!("{name}={value}"));
+    let mut start = RestoredStartOptions {
+        server_version: installation.version.to_string(),
+        mysqld: mysqld.map(std::path::absolute).transpose()?,
+        options: fixed.chain(keyring.mysqld_option.clone()).collect(),
+    };
     let (installation, keyring) = keyring.apply(installation, &plan.backup.manifest).await?;
     let plan = run_interruptible(move |cancelled| verify_files(plan, cancelled)).await??;
 
@@ -82,10 +95,13 @@ pub(crate) async fn restore(
     let result = build_datadir(&work, &server, plan, target).await;
     // Stop mysqld whether or not the restore succeeded.
     server.stop_any().await?;
+    let data = result?;
+    start.options.extend(data.mysqld_options.clone());
+    start.save(&work.datadir())?;
     Ok(CompletedRestore {
         work_dir: work,
         backup,
-        data: result?,
+        data,
         keyring,
     })
 }
@@ -112,13 +128,13 @@ fn print_plan(plan: &RestorePlan) {
 /// Finds or downloads a mysqld that can run crash recovery on the cloned files of the backup.
 async fn find_mysqld(
     mysqld: Option<PathBuf>,
-    manifest: &BackupManifest,
+    server_version: &str,
 ) -> anyhow::Result<MysqlInstallation> {
     let find = InstallationSearchOptions {
         explicit: mysqld,
         cache: default_cache(),
     };
-    let required = Version::parse(&manifest.server_version)?;
+    let required = Version::parse(server_version)?;
     let requirement = VersionRequirement::Backup(required);
     let search = MysqlSearch::new(&find, requirement.clone());
     let installation = search

@@ -5,9 +5,12 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
+use quorate_backup::with_restored_server;
 use quorate_client::cluster::address::NodeAddressArgs;
 use quorate_client::cluster::credentials::load_node_config;
 use quorate_client::cluster::discovery::ClusterDiscoverySources;
+use quorate_net::Endpoint;
+use tokio::signal::unix::{SignalKind, signal};
 
 use crate::machine::client_options::{cluster_options, merge, path_option};
 use crate::machine::mysql_client::client_command;
@@ -19,7 +22,7 @@ use crate::machine::mysql_client::client_command;
 /// on another machine, the port comes from the directory of `quorate init`, or is 7010. Options after `--` go to the client, and
 /// override these choices.
 #[derive(Debug, clap::Args)]
-#[command(mut_arg("addr", |addr| addr.required(false).required_unless_present_any(["local", "config"])))]
+#[command(mut_arg("addr", |addr| addr.required(false).required_unless_present_any(["local", "config", "restored"])))]
 pub(crate) struct SqlArgs {
     #[command(flatten)]
     node: Option<NodeAddressArgs>,
@@ -30,13 +33,18 @@ pub(crate) struct SqlArgs {
     /// With --local: the node's config file [default: that of this machine's only node].
     #[arg(long, value_name = "FILE", conflicts_with = "addr", requires = "local")]
     config: Option<PathBuf>,
+    /// Query the result of `quorate restore`, on a temporary read-only server whose time zone is UTC.
+    #[arg(long, value_name = "DATADIR", conflicts_with_all = ["addr", "certs", "local"])]
+    restored: Option<PathBuf>,
     /// Options for the `mysql` client, after `--`: -u USER -p DATABASE
     #[arg(last = true, value_name = "OPTIONS")]
     client: Vec<OsString>,
 }
 
-/// Replaces this process with the client. Returns only on error.
 pub(crate) async fn run(args: &SqlArgs) -> anyhow::Result<()> {
+    if let Some(datadir) = &args.restored {
+        return Box::pin(query_restored(datadir, &args.client)).await;
+    }
     let connection = match &args.node {
         Some(node) => cluster_options(node)?,
         None => local_options(args.config.as_deref())?,
@@ -44,6 +52,22 @@ pub(crate) async fn run(args: &SqlArgs) -> anyhow::Result<()> {
     let mut client = client_command("mysql").await?;
     Err(client.args(merge(&connection, &args.client)).exec())
         .context("failed to run the mysql client")
+}
+
+async fn query_restored(datadir: &Path, options: &[OsString]) -> anyhow::Result<()> {
+    let mut client = tokio::process::Command::from(client_command("mysql").await?);
+    with_restored_server(datadir, async |socket| {
+let Endpoint::Unix(socket) = socket else { bail!("the server has no socket") };
+// Ctrl-C is meant for the client, which cancels its statement.
+let mut terminate = signal(SignalKind::terminate())?;
+let status = tokio::select! {
+    biased;
+    _ = terminate.recv() => bail!("interrupted"),
+    status = client.args(merge(&socket_options(&socket), options)).kill_on_drop(true).status() => status,
+};
+ensure!(status.context("failed to run the mysql client")?.success(), "the mysql client has failed");
+Ok(())
+}).await
 }
 
 fn local_options(file: Option<&Path>) -> anyhow::Result<Vec<OsString>> {
@@ -65,11 +89,14 @@ fn local_options(file: Option<&Path>) -> anyhow::Result<Vec<OsString>> {
         "node {} is a witness, and has no server",
         config.node
     );
-    let socket = path_option("--socket=", &config.mysqld.socket);
-    Ok(vec![
+    Ok(socket_options(&config.mysqld.socket))
+}
+
+fn socket_options(socket: &Path) -> Vec<OsString> {
+    vec![
         "--host=localhost".into(),
         "--protocol=SOCKET".into(),
-        socket,
+        path_option("--socket=", socket),
         "--user=root".into(),
-    ])
+    ]
 }
