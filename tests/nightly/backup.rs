@@ -6,4 +6,5 @@ mod full_disk;
 mod mixed_load;
 mod object_store;
 mod point_in_time;
+mod put_back;
 mod source_promotion;

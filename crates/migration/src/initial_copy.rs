@@ -17,20 +17,20 @@
 mod accounts;
 mod checks;
 mod chunks;
-mod connection;
-mod definitions;
+pub(crate) mod connection;
+pub(crate) mod definitions;
 mod dictionary;
 mod error;
 mod grants;
 mod json;
-mod objects;
+pub(crate) mod objects;
 mod partial_copy;
 mod rows;
 mod server_settings;
 mod snapshot;
 mod sql_text;
 mod stored_programs;
-mod table;
+pub(crate) mod table;
 mod table_statement;
 mod trial;
 

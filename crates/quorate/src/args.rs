@@ -29,6 +29,7 @@ use crate::mysqld::MysqldArgs;
 use crate::node::NodeArgs;
 use crate::outcome::CommitStatusLookupArgs;
 use crate::passwords::PasswordsCommand;
+use crate::put_back::PutBackArgs;
 use crate::recover::RecoverArgs;
 use crate::restart::RestartArgs;
 use crate::settings::SettingsCommand;
@@ -106,6 +107,7 @@ pub(crate) enum Command {
     Backup(Box<BackupArgs>),
     Archive(ArchiveArgs),
     Restore(RestoreArgs),
+    PutBack(PutBackArgs),
     Load(DumpImportArgs),
     Drill(DrillArgs),
     Mysqld(MysqldArgs),

@@ -30,6 +30,7 @@ mod mysqld;
 mod node;
 mod outcome;
 mod passwords;
+mod put_back;
 mod recover;
 mod restart;
 mod settings;
@@ -108,6 +109,7 @@ fn execute(command: Command) -> anyhow::Result<()> {
         Command::Archive(args) => block_on(archive::run(&args)),
         Command::Load(args) => block_on(load::run(&args)),
         Command::Restore(args) => block_on(restore::run(&args)),
+        Command::PutBack(args) => block_on(put_back::run(&args)),
         Command::Drill(args) => block_on(drill::run(&args)),
         Command::ExecServer { words } => {
             Err(quorate_mysqld::exec_server(words)).context("failed to execute mysqld")

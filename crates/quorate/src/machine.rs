@@ -13,6 +13,7 @@ pub(crate) mod local_node;
 pub(crate) mod mysql_client;
 pub(crate) mod open_files;
 pub(crate) mod parts;
+pub(crate) mod password_prompt;
 pub(crate) mod peer_mysql;
 pub(crate) mod process;
 

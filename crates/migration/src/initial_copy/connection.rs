@@ -72,7 +72,10 @@ impl CopyConnection {
         Ok(conn)
     }
 
-    async fn open(open: &SessionFactory, side: &'static str) -> Result<Self, InitialCopyError> {
+    pub(crate) async fn open(
+        open: &SessionFactory,
+        side: &'static str,
+    ) -> Result<Self, InitialCopyError> {
         let session = open().await;
         let session = session.map_err(|source| InitialCopyError::Server { side, source })?;
         let mut conn = Self { session, side };

@@ -128,7 +128,7 @@ pub(crate) struct SchemaObjectDefinition {
 }
 
 impl SchemaObjectDefinition {
-    async fn read(
+    pub(crate) async fn read(
         conn: &mut CopyConnection,
         name: SchemaObjectName,
         created: String,

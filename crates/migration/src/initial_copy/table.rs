@@ -231,31 +231,39 @@ impl TableColumnLayout {
 
     /// Appends a source row to `out` as a parenthesized list of SQL literals.
     pub(crate) fn write_row(&self, row: &Row, out: &mut Vec<u8>) {
-        let mut fixups = self.split_row(row)[2].iter();
         out.push(b'(');
-        for (at, (literal_kind, value)) in self.literal_kinds.iter().zip(&row.0).enumerate() {
+        for at in 0..self.literal_kinds.len() {
             if at > 0 {
                 out.push(b',');
             }
-            let fixup = match literal_kind {
-                InsertLiteralKind::Json => fixups.next().and_then(Option::as_ref),
-                _ => None,
-            };
-            match (value, literal_kind, fixup) {
-                (None, ..) => out.extend_from_slice(b"NULL"),
-                (Some(value), InsertLiteralKind::Number, _) => out.extend_from_slice(value),
-                (Some(value), InsertLiteralKind::Bytes, _) => write_string(b"_binary'", value, out),
-                (Some(value), InsertLiteralKind::Json, None) => {
-                    write_string(b"_utf8mb4'", value, out)
-                }
-                (Some(value), InsertLiteralKind::Json, Some(fixup)) => {
-                    write_string(b"JSON_REPLACE(_utf8mb4'", value, out);
-                    out.extend_from_slice(fixup);
-                    out.push(b')');
-                }
-            }
+            self.write_value(row, at, out);
         }
         out.push(b')');
+    }
+
+    /// Appends the SQL literal for a source row's value in the insertable column with the index `at`.
+    pub(crate) fn write_value(&self, row: &Row, at: usize, out: &mut Vec<u8>) {
+        let (value, literal_kind) = (row.get(at), self.literal_kinds[at]);
+        let earlier_json = self.literal_kinds[..at]
+            .iter()
+            .filter(|kind| **kind == InsertLiteralKind::Json);
+        let fixup = match literal_kind {
+            InsertLiteralKind::Json => self.split_row(row)[2]
+                .get(earlier_json.count())
+                .and_then(Option::as_ref),
+            _ => None,
+        };
+        match (value, literal_kind, fixup) {
+            (None, ..) => out.extend_from_slice(b"NULL"),
+            (Some(value), InsertLiteralKind::Number, _) => out.extend_from_slice(value),
+            (Some(value), InsertLiteralKind::Bytes, _) => write_string(b"_binary'", value, out),
+            (Some(value), InsertLiteralKind::Json, None) => write_string(b"_utf8mb4'", value, out),
+            (Some(value), InsertLiteralKind::Json, Some(fixup)) => {
+                write_string(b"JSON_REPLACE(_utf8mb4'", value, out);
+                out.extend_from_slice(fixup);
+                out.push(b')');
+            }
+        }
     }
 }
 
@@ -292,7 +300,7 @@ fn checksum_part(value: &str, kind: &str) -> String {
 
 /// Returns the chunking key for a column, or `None` if its type is unsuitable. Comparisons with
 /// literals of the type must follow the sort order of the index.
-fn chunk_key(column: &str, kind: &str, collation: &str) -> Option<ChunkingKeyColumn> {
+pub(crate) fn chunk_key(column: &str, kind: &str, collation: &str) -> Option<ChunkingKeyColumn> {
     let character_set = match kind {
         "char" | "varchar" => Some(collation.split('_').next()?),
         "binary" | "varbinary" => Some("binary"),

@@ -26,7 +26,9 @@ pub(super) const GROUPS: &[(&str, &[&str])] = &[
     ),
     (
         "Backup and recovery",
-        &["backup", "archive", "restore", "recover", "tool"],
+        &[
+            "backup", "archive", "restore", "put-back", "recover", "tool",
+        ],
     ),
     ("Migration", &["load", "follow"]),
     ("Security", &["certs", "passwords"]),

@@ -1,7 +1,7 @@
 //! The options with which the `mysql` client connects to the cluster.
 
 use std::ffi::OsString;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use quorate_client::cluster::address::NodeAddressArgs;
@@ -32,8 +32,8 @@ pub(crate) fn merge(connection: &[OsString], user: &[OsString]) -> Vec<OsString>
     [first, connection, rest].concat()
 }
 
-pub(crate) fn cluster_options(node: &NodeAddressArgs) -> anyhow::Result<Vec<OsString>> {
-    let address = match local_node_at(node) {
+pub(crate) fn read_write_address(node: &NodeAddressArgs) -> Endpoint {
+    match local_node_at(node) {
         Some(config) => connect_address(&config.listen.read_write),
         None => {
             let host = node.addr.to_string();
@@ -41,7 +41,19 @@ pub(crate) fn cluster_options(node: &NodeAddressArgs) -> anyhow::Result<Vec<OsSt
             let port = generated_port(node).unwrap_or(DEFAULT_PORT);
             Endpoint::Tcp(format!("{host}:{port}"))
         }
+    }
+}
+
+pub(crate) fn ca_file(node: &NodeAddressArgs) -> anyhow::Result<Option<PathBuf>> {
+    let ca = match &node.certs {
+        Some(file) if file.is_file() => load_node_config(file)?.tls.map(|tls| tls.ca),
+        dir => dir.as_ref().map(|dir| dir.join("ca.pem")),
     };
+    Ok(ca)
+}
+
+pub(crate) fn cluster_options(node: &NodeAddressArgs) -> anyhow::Result<Vec<OsString>> {
+    let address = read_write_address(node);
     let (host, port) = address
         .host()
         .zip(address.port())
@@ -51,11 +63,7 @@ pub(crate) fn cluster_options(node: &NodeAddressArgs) -> anyhow::Result<Vec<OsSt
         format!("--host={host}").into(),
         format!("--port={port}").into(),
     ];
-    let ca = match &node.certs {
-        Some(file) if file.is_file() => load_node_config(file)?.tls.map(|tls| tls.ca),
-        dir => dir.as_ref().map(|dir| dir.join("ca.pem")),
-    };
-    if let Some(ca) = ca {
+    if let Some(ca) = ca_file(node)? {
         // The certificate does not name loopback addresses.
         let mode = if address.is_local() {
             "VERIFY_CA"

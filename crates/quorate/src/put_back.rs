@@ -1,0 +1,134 @@
+//! `quorate put-back`: copies rows from the result of a restore to the running cluster.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use anyhow::Context;
+use quorate_backup::with_restored_server;
+use quorate_client::cluster::address::NodeAddressArgs;
+use quorate_client::files::password::read_password_file;
+use quorate_client::output::interrupt::unless_interrupted;
+use quorate_client::output::json::OutputArgs;
+use quorate_migration::SessionFactory;
+use quorate_migration::put_back::{PutBackOptions, PutBackReport, put_back};
+use quorate_mysql_wire::{ClientTls, ConnectOptions};
+use quorate_mysqld::AdminSession;
+use quorate_net::{Endpoint, TokioNet, source_tls_config};
+use quorate_types::SourceLogin;
+
+use crate::machine::client_options::{ca_file, read_write_address};
+use crate::machine::password_prompt::read_password;
+
+/// Copy deleted or overwritten rows from restored data back into the cluster.
+///
+/// Inserts the rows of one table that the cluster no longer has, in small transactions that block no reader. A transaction
+/// commits only if its rows have exactly the restored values. The command can be repeated.
+#[derive(Debug, clap::Args)]
+pub(crate) struct PutBackArgs {
+    /// The result of `quorate restore`.
+    #[arg(value_name = "DATADIR")]
+    restored: PathBuf,
+    #[command(flatten)]
+    options: PutBackOptions,
+    /// The MySQL account that writes the rows.
+    #[arg(long, value_name = "NAME")]
+    user: String,
+    /// Read its password from this file [default: prompt for the password].
+    #[arg(long, value_name = "FILE")]
+    password_file: Option<PathBuf>,
+    /// The read-write port [default: that of the node, as for `quorate sql`].
+    #[arg(long, value_name = "HOST:PORT")]
+    write: Option<Endpoint>,
+    #[command(flatten)]
+    at: NodeAddressArgs,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+pub(crate) async fn run(args: &PutBackArgs) -> anyhow::Result<()> {
+    let address = args
+        .write
+        .clone()
+        .unwrap_or_else(|| read_write_address(&args.at));
+    let login = ConnectOptions {
+        user: args.user.clone(),
+        tls: Some(tls(&args.at, &address)?),
+        password: args
+            .password_file
+            .as_deref()
+            .map_or_else(|| read_password(false), read_password_file)?,
+        ..ConnectOptions::default()
+    };
+    let live = sessions(address, login);
+    let copy = with_restored_server(&args.restored, async |socket| {
+        let restored = sessions(
+            socket,
+            ConnectOptions {
+                user: "root".to_owned(),
+                ..ConnectOptions::default()
+            },
+        );
+        unless_interrupted(
+            "interrupted; the command can be repeated",
+            put_back(&args.options, &restored, &live),
+        )
+        .await
+    });
+    args.output.print(&Box::pin(copy).await?, |report| {
+        describe(report, &args.options)
+    })
+}
+
+fn tls(node: &NodeAddressArgs, address: &Endpoint) -> anyhow::Result<ClientTls> {
+    let mut login = SourceLogin::default();
+    // The certificate does not name loopback addresses.
+    if !address.is_local() {
+        let ca =
+            ca_file(node)?.context("pass --certs with the directory of the cluster's ca.pem")?;
+        login.ca = std::fs::read_to_string(&ca)
+            .with_context(|| format!("failed to read {}", ca.display()))?;
+        anyhow::ensure!(!login.ca.is_empty(), "{} is empty", ca.display());
+    }
+    let (config, server_name) = source_tls_config(&login, address.host().unwrap_or_default())?;
+    Ok(ClientTls {
+        config,
+        server_name,
+    })
+}
+
+fn sessions(address: Endpoint, login: ConnectOptions) -> SessionFactory {
+    Arc::new(move || {
+        let (address, login) = (address.clone(), login.clone());
+        Box::pin(async move { AdminSession::open(&TokioNet, &address, &login).await })
+    })
+}
+
+fn describe(report: &PutBackReport, options: &PutBackOptions) -> String {
+    let state = if options.revert.is_empty() {
+        "missing from"
+    } else {
+        "to revert in"
+    };
+    let mut text = format!(
+        "Rows {state} {}: {} of {}.\n",
+        options.table, report.affected_rows, report.restored_rows
+    );
+    let reason = match options.revert.is_empty() {
+        true => "their key exists with other values (updated since, or a reused key)",
+        false => "they are missing, or do not match --only-if",
+    };
+    if report.skipped_rows > 0 {
+        text += &format!(
+            "Rows left alone because {reason}: {}.\n",
+            report.skipped_rows
+        );
+    }
+    text + &match options.yes {
+        true => format!(
+            "Rows put back: {}. Their values were compared with the restored ones, and match.\n",
+            report.written_rows
+        ),
+        false if report.affected_rows == 0 => "Nothing was changed.\n".to_owned(),
+        false => "Nothing was changed. Pass --yes to write the rows.\n".to_owned(),
+    }
+}
