@@ -8,4 +8,5 @@ mod first_day;
 mod fixed_options;
 mod guide;
 mod mysql_copy;
+mod routine_tasks;
 mod runbooks;

@@ -1,5 +1,5 @@
 //! Tests that the bootstrap node becomes the first primary, as the manual promises, even if the
-//! other servers start faster.
+//! other servers start faster, and that no bootstrap abandons data.
 
 use std::time::Duration;
 
@@ -29,5 +29,30 @@ async fn bootstrap_node_is_the_first_primary() {
     bootstrap_node.signal_mysqld(Signal::CONT);
     cluster.wait_until_healthy(TIMEOUT).await;
     assert_eq!(cluster.primary().await, Some(first));
+    cluster.stop();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_node_bootstraps_while_a_peer_has_data() {
+    let mut cluster = Cluster::start("orphaned-data", BINARY, ClusterOptions::default()).await;
+    cluster.shut_down_nodes().await;
+    let [first, survivor, empty] = [1, 2, 3].map(quorate_types::NodeId);
+    for (id, node) in &cluster.nodes {
+        std::fs::remove_dir_all(node.dir.join("raft")).unwrap();
+        if *id != survivor {
+            std::fs::remove_dir_all(node.dir.join("mysql")).unwrap();
+        }
+        let config = std::fs::read_to_string(node.config()).unwrap();
+        std::fs::write(node.config(), format!("auto_bootstrap = true\n{config}")).unwrap();
+    }
+    for id in [survivor, empty] {
+        cluster.node_mut(id).start(false);
+        assert!(eventually(TIMEOUT, async || cluster.node(id).status().await.is_some()).await);
+    }
+    let node = cluster.node_mut(first);
+    node.start(true);
+    assert_eq!(node.wait_for_exit(TIMEOUT).await, Some(false));
+    node.start(false);
+    node.wait_for_log("the peer has data").await;
     cluster.stop();
 }

@@ -28,7 +28,7 @@ const RETRIED_COMMANDS: [&str; 5] = [
     "quorate status",
     "promtool query",
     "quorate backup list",
-    "mysqlbinlog",
+    "quorate binlog find",
     "quorate restore",
 ];
 /// The commands that must run on the primary's machine, which the pages assume to be the first one.
@@ -65,8 +65,8 @@ impl Operator {
                 &format!("echo '{apt_config}' >/etc/apt/apt.conf.d/90story"),
             );
         }
-        if hosts == HOSTS {
-            set_up_ssh(&network);
+        if hosts.len() > 1 {
+            set_up_ssh(&network, hosts);
         }
         Self {
             network,
@@ -104,7 +104,9 @@ impl Operator {
         let mut stdout = String::new();
         let mut missing = None;
         let finished = eventually(RETRY_TIMEOUT, async || {
-            if (missing.is_some() && !step.output.is_empty() && is_one_of(&["quorate status"]))
+            if (missing.is_some()
+                && step.output.iter().any(|line| line.contains("primary"))
+                && is_one_of(&["quorate status"]))
                 || is_one_of(&PRIMARY_COMMANDS)
             {
                 self.make_node_1_primary().await;
@@ -186,11 +188,11 @@ fn build_packages(dir: &Path) -> Vec<PathBuf> {
 }
 
 /// Gives the administrator's machine SSH access to the database hosts.
-fn set_up_ssh(network: &ContainerNetwork) {
+fn set_up_ssh(network: &ContainerNetwork, hosts: &[&str]) {
     let generate_key = "ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519
                 echo 'StrictHostKeyChecking accept-new' >.ssh/config; cat .ssh/id_ed25519.pub";
     let key = network.run_on(ADMIN_HOST, &format!("mkdir -p -m 700 .ssh\n{generate_key}"));
-    for host in &HOSTS[..3] {
+    for host in hosts.iter().filter(|host| **host != ADMIN_HOST) {
         let authorize = format!(
             "mkdir -p -m 700 .ssh\necho '{}' >.ssh/authorized_keys",
             key.trim()

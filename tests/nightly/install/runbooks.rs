@@ -6,6 +6,8 @@ use super::guide::{
 };
 
 const RESTORE: &str = include_str!("../../../docs/operations/point-in-time-recovery.md");
+const UNDO: &str = include_str!("../../../docs/operations/undo.md");
+const REHEARSALS: &str = include_str!("../../../docs/operations/rehearsals.md");
 const DISASTER: &str = include_str!("../../../docs/operations/disaster-recovery.md");
 const SECURITY: &str = include_str!("../../../docs/operations/security.md");
 const DEMO_DIR: &str = "~/.local/state/quorate/demo";
@@ -33,13 +35,6 @@ fn steps(page: &str, title: &str, for_demo: bool) -> Vec<GuideStep> {
 fn split_before<'a>(steps: &'a [GuideStep], text: &str) -> (&'a [GuideStep], &'a [GuideStep]) {
     let index = steps.iter().position(|step| step.command.contains(text));
     steps.split_at(index.unwrap_or_else(|| panic!("no command contains `{text}`")))
-}
-
-/// Returns the first code block of `language` in `text`.
-fn code_block<'a>(text: &'a str, language: &str) -> &'a str {
-    let block = text.split(&format!("```{language}\n")).nth(1);
-    let block = block.and_then(|rest| rest.split("```").next());
-    block.expect("the text has such a code block")
 }
 
 fn run_as_app(operator: &Operator, statements: &str) -> String {
@@ -122,15 +117,10 @@ async fn create_dba_account(operator: &Operator) {
 async fn recover_rows(operator: &mut Operator) {
     // The runbook's target is a whole second, which must be later than the backup.
     run_as_app(operator, "DO SLEEP(2); DELETE FROM customers");
-    for title in ["Prerequisites", "Choose the restore target"] {
-        operator.follow(&steps(RESTORE, title, false)).await;
-    }
-    let recovery = steps(RESTORE, "Recover some rows", false);
-    let (running, exited) = split_before(&recovery, "rm -r");
-    operator.follow(running).await;
-    let has_exited = "! ls /var/lib/quorate/before/*.pid";
-    operator.wait_until(ADMIN_HOST, has_exited).await;
-    operator.follow(exited).await;
+    operator
+        .follow(&steps(RESTORE, "Prerequisites", false))
+        .await;
+    operator.follow(&parse_steps(UNDO)).await;
     assert_recovered(operator, "Ada,Grace");
 }
 
@@ -215,30 +205,16 @@ async fn demo_runbooks_run_as_written() {
         operator.network.run_on(ADMIN_HOST, &commands)
     };
     let read_rows = format!("./mysql -N -e '{ALL_CUSTOMERS}'");
-    let mistake = steps(RESTORE, "Prerequisites", true);
-    operator.follow(&mistake).await;
-
-    let title = "Recover some rows in the demo";
-    let recovery = steps(RESTORE, title, true);
-    let (restore, rest) = split_before(&recovery, "quorate node");
-    let (running, exited) = split_before(rest, "rm -r");
-    operator.follow(restore).await;
-    let config = code_block(section(RESTORE, title), "toml");
-    in_demo(
-        &operator,
-        &format!("cat >before/node.toml <<'END'\n{config}\nEND"),
-    );
-    operator.follow(running).await;
-    let has_exited = "! grep -qs 'before/node[.]toml' /proc/[0-9]*/cmdline";
-    operator.wait_until(ADMIN_HOST, has_exited).await;
-    operator.follow(exited).await;
+    for title in ["Take a backup, and make a mistake", "Put the rows back"] {
+        operator.follow(&steps(REHEARSALS, title, true)).await;
+    }
     assert_eq!(in_demo(&operator, &read_rows), "Ada\n");
 
     in_demo(
         &operator,
         "./mysql -e \"UPDATE customers SET name = 'wrong'\"",
     );
-    let recovery = steps(RESTORE, "Restore the whole cluster in the demo", true);
+    let recovery = steps(REHEARSALS, "Restore the whole cluster", true);
     let (running, stopped) = split_before(&recovery, "mkdir old");
     operator.follow(running).await;
     operator.network.run_on(ADMIN_HOST, "kill $(cat demo.pid)");

@@ -53,7 +53,7 @@ fn is_prompt(text: &str) -> bool {
     !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric())
 }
 
-/// A map from the dates and times shown on the page to those that the commands printed in this run.
+/// A map from the dates, times and GTIDs shown on the page to those that the commands printed in this run.
 #[derive(Default)]
 pub(crate) struct TimestampMap(BTreeMap<String, String>);
 
@@ -73,7 +73,7 @@ impl TimestampMap {
 
     /// Returns `command` with the page's dates and times replaced by those of this run.
     pub(crate) fn substitute(&self, command: &str) -> String {
-        let is_time_char = |c: char| c.is_ascii_digit() || c == ':' || c == '-';
+        let is_time_char = |c: char| c.is_ascii_hexdigit() || c == ':' || c == '-';
         let mut result = String::new();
         let mut rest = command;
         while let Some(start) = rest.find(is_time_char) {
@@ -106,6 +106,11 @@ fn match_line(page: &str, output: &str) -> Option<Vec<(String, String)>> {
             if !mask_numbers(word).starts_with(&mask_numbers(prefix)) {
                 return None;
             }
+        } else if [expected, word]
+            .iter()
+            .all(|text| text.parse::<quorate_types::Gtid>().is_ok())
+        {
+            times.push((expected.to_owned(), word.to_owned()));
         } else if mask_numbers(expected) != mask_numbers(word) {
             return None;
         } else if is_time(expected) {
