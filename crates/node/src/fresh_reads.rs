@@ -13,7 +13,7 @@ use futures_util::future::{BoxFuture, join_all};
 use quorate_mysqld::{AdminSession, Host};
 use quorate_net::Net;
 use quorate_proxy::{
-    ClientProcess, FreshReadError, FreshReadSource, ProxyHandle, RoleWatch,
+    ClientProcess, ClusterWatch, FreshReadError, FreshReadSource, ProxyHandle,
     ServerDependentViewNames, SessionConnection,
 };
 use quorate_types::{LogIndex, NodeId, ReadFreshness, Role};

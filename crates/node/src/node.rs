@@ -9,7 +9,7 @@ use quorate_config::{Config, Secrets};
 use quorate_consensus::FatalRaftError;
 use quorate_mysqld::{Host, ServerStalledError};
 use quorate_net::{ApplicationPortTls, ClusterTls, Net, TlsError};
-use quorate_proxy::RoleWatch;
+use quorate_proxy::ClusterWatch;
 use quorate_role::RoleInput;
 use quorate_storage::LogDisk;
 use quorate_types::{ClusterView, NodeId, SplitMix64, error_chain};

@@ -69,7 +69,7 @@ pub use session_directory::SessionConnection;
 pub use sql::split::local_views::{ServerDependentViewNames, ViewDefinition};
 pub use sql::stored_programs::StoredPrograms;
 pub use traits::{
-    AccountVerifier, CommitOutcomes, ConnectionClass, ConnectionPermit, LoggedCommit,
+    AccountVerifier, ClusterWatch, CommitOutcomes, ConnectionClass, ConnectionPermit, LoggedCommit,
     LoginCheckError, MysqldNotAcceptingClientsError, MysqldSessionControl, OnlineAlterStep,
     OnlineAlterStepResult, OnlineSchemaChanges, RoleWatch, StreamConnector,
 };

@@ -27,8 +27,8 @@ use crate::metrics::ProxyMetrics;
 use crate::packets::frames::HEADER_BYTES;
 pub(crate) use crate::packets::frames::packet;
 use crate::{
-    AccountLister, AccountSnapshot, AccountVerifier, CommitOutcomes, FrontendConfig, Gate,
-    GateDependencies, GateHandle, GateHostSettings, LoggedCommit, LoginCheckError,
+    AccountLister, AccountSnapshot, AccountVerifier, ClusterWatch, CommitOutcomes, FrontendConfig,
+    Gate, GateDependencies, GateHandle, GateHostSettings, LoggedCommit, LoginCheckError,
     MysqldSessionControl, Proxy, ProxyDependencies, ProxyHandle, ProxySettings, RoleWatch,
 };
 
@@ -251,13 +251,15 @@ impl FakeRole {
     }
 }
 
+impl ClusterWatch for FakeRole {
+    fn view(&self) -> watch::Receiver<Arc<ClusterView>> {
+        self.view.subscribe()
+    }
+}
+
 impl RoleWatch for FakeRole {
     fn may_respond(&self, _now: Duration) -> bool {
         true
-    }
-
-    fn view(&self) -> watch::Receiver<Arc<ClusterView>> {
-        self.view.subscribe()
     }
 
     fn opened_epoch(&self) -> watch::Receiver<Option<Epoch>> {

@@ -59,11 +59,31 @@ impl<N: Net> StreamConnector for N {
     }
 }
 
-/// Gives the proxy and the gate access to the cluster view, and to this node's role and lease.
-pub trait RoleWatch: Send + Sync + 'static {
+/// Gives a proxy what its sessions need to know about the cluster.
+pub trait ClusterWatch: Send + Sync + 'static {
     /// Subscribes to this node's view of the cluster.
     fn view(&self) -> watch::Receiver<Arc<ClusterView>>;
 
+    /// Returns whether the primary's node has been silent for so long that this node gives up its sessions there.
+    /// Changes only together with [`Self::view`], under its lock.
+    fn is_primary_silent(&self) -> bool {
+        false
+    }
+
+    /// Subscribes to what this node knows about the stored programs on the servers.
+    fn stored_programs(&self) -> watch::Receiver<Arc<StoredPrograms>> {
+        watch::Sender::default().subscribe()
+    }
+
+    /// Returns the source that reads use to wait for up-to-date data, or `None` if the node cannot
+    /// provide one.
+    fn fresh_reads(&self) -> Option<Arc<dyn FreshReadSource>> {
+        None
+    }
+}
+
+/// Gives the gate access to this node's role and lease.
+pub trait RoleWatch: ClusterWatch {
     /// Subscribes to the epoch for which this node's gate was opened. The value becomes `None` when
     /// the node closes the gate, but not when the lease merely expires.
     fn opened_epoch(&self) -> watch::Receiver<Option<Epoch>>;
@@ -87,12 +107,6 @@ pub trait RoleWatch: Send + Sync + 'static {
     /// a cluster member, has no errant transactions and has recently heard from the Raft leader.
     fn may_serve_reads(&self) -> bool;
 
-    /// Returns whether the primary's node has been silent for so long that this node gives up its sessions there.
-    /// Changes only together with [`Self::view`], under its lock.
-    fn is_primary_silent(&self) -> bool {
-        false
-    }
-
     /// Returns whether this node is shutting down. Its gate then admits no new read-only sessions,
     /// but keeps serving the open ones.
     fn is_stopping(&self) -> bool {
@@ -103,17 +117,6 @@ pub trait RoleWatch: Send + Sync + 'static {
     /// the session. The version changes before the server gets another such view.
     fn local_views_version(&self) -> watch::Receiver<u64> {
         watch::Sender::default().subscribe()
-    }
-
-    /// Subscribes to what this node knows about the stored programs on the servers.
-    fn stored_programs(&self) -> watch::Receiver<Arc<StoredPrograms>> {
-        watch::Sender::default().subscribe()
-    }
-
-    /// Returns the source that reads use to wait for up-to-date data, or `None` if the node cannot
-    /// provide one.
-    fn fresh_reads(&self) -> Option<Arc<dyn FreshReadSource>> {
-        None
     }
 }
 

@@ -10,7 +10,7 @@ use prometheus_client::encoding::{DescriptorEncoder, EncodeGaugeValue, NoLabelSe
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::{Registry, Unit};
 use quorate_net::{ApplicationPortTls, ClusterTls};
-use quorate_proxy::RoleWatch;
+use quorate_proxy::ClusterWatch;
 use quorate_types::{ClusterView, FollowStatus, NodeId, NodeView, Role, ServiceHealth};
 use tokio::sync::watch;
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_consensus::{AppliedState, Consensus, ProposalOutcome, RaftNodeStatus};
-use quorate_proxy::RoleWatch;
+use quorate_proxy::{ClusterWatch, RoleWatch};
 use quorate_types::{ClusterView, Command, Epoch};
 use tokio::sync::watch;
 

@@ -8,7 +8,7 @@ use quorate_config::{Config, Secrets};
 use quorate_consensus::{AppliedState, Consensus, RaftNodeStatus};
 use quorate_mysqld::{DatadirMarker, replace_file};
 use quorate_net::ClusterTls;
-use quorate_proxy::{FrontendConfig, RoleWatch};
+use quorate_proxy::{ClusterWatch, FrontendConfig};
 use quorate_replication::{CaptureOptions, SemiSyncAckDelay};
 use quorate_role::{MysqldLifecycleState, RoleInput};
 use quorate_types::{ClusterId, ClusterView, Epoch, GtidSet, Members, NodeId, SplitMix64};

@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use quorate_mysqld::Host;
 use quorate_net::Net;
-use quorate_proxy::RoleWatch;
+use quorate_proxy::ClusterWatch;
 use tokio::sync::Mutex;
 
 use self::runner::CheckRunner;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use quorate_consensus::{Consensus, LeaderLease};
-use quorate_proxy::{FreshReadSource, RoleWatch, StoredPrograms};
+use quorate_proxy::{ClusterWatch, FreshReadSource, RoleWatch, StoredPrograms};
 use quorate_types::{ClusterView, Epoch, Rule};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -212,11 +212,25 @@ impl ClientAdmissionState {
     }
 }
 
-impl RoleWatch for ClientAdmissionState {
+impl ClusterWatch for ClientAdmissionState {
     fn view(&self) -> watch::Receiver<Arc<ClusterView>> {
         self.view.subscribe()
     }
 
+    fn is_primary_silent(&self) -> bool {
+        self.is_primary_silent.load(Ordering::SeqCst)
+    }
+
+    fn stored_programs(&self) -> watch::Receiver<Arc<StoredPrograms>> {
+        self.views.programs.subscribe()
+    }
+
+    fn fresh_reads(&self) -> Option<Arc<dyn FreshReadSource>> {
+        self.fresh_reads.get().cloned()
+    }
+}
+
+impl RoleWatch for ClientAdmissionState {
     fn opened_epoch(&self) -> watch::Receiver<Option<Epoch>> {
         self.open.subscribe()
     }
@@ -244,23 +258,11 @@ impl RoleWatch for ClientAdmissionState {
         self.serves_reads.load(Ordering::Acquire)
     }
 
-    fn is_primary_silent(&self) -> bool {
-        self.is_primary_silent.load(Ordering::SeqCst)
-    }
-
     fn is_stopping(&self) -> bool {
         self.is_stopping.load(Ordering::SeqCst)
     }
 
     fn local_views_version(&self) -> watch::Receiver<u64> {
         self.views.names_added.subscribe()
-    }
-
-    fn stored_programs(&self) -> watch::Receiver<Arc<StoredPrograms>> {
-        self.views.programs.subscribe()
-    }
-
-    fn fresh_reads(&self) -> Option<Arc<dyn FreshReadSource>> {
-        self.fresh_reads.get().cloned()
     }
 }

@@ -21,7 +21,7 @@ mod schedule;
 use std::time::Duration;
 
 use quorate_mysqld::{BaseTable, PossiblyDivergedTables};
-use quorate_proxy::RoleWatch;
+use quorate_proxy::ClusterWatch;
 use quorate_types::{Epoch, NodeId, Role, error_chain};
 use tokio::time::{Instant, timeout};
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_consensus::write_in_background;
 use quorate_mysqld::{RetainDatadirError, RetainedDatadir, TableName};
-use quorate_proxy::RoleWatch;
+use quorate_proxy::ClusterWatch;
 use quorate_types::{NodeId, Role, error_chain};
 use tokio::time::timeout;
 

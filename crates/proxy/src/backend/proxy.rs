@@ -30,7 +30,8 @@ use crate::login::FrontendConfig;
 use crate::metrics::{PortMetrics, ProxyMetrics, SPLIT_PORT};
 use crate::session_directory::SessionConnection;
 use crate::{
-    AccountVerifier, CommitOutcomes, OnlineSchemaChanges, PeerContacts, RoleWatch, StreamConnector,
+    AccountVerifier, ClusterWatch, CommitOutcomes, OnlineSchemaChanges, PeerContacts,
+    StreamConnector,
 };
 
 /// The timeout and routing settings of the application ports.
@@ -60,7 +61,7 @@ impl Default for ProxySettings {
 /// The dependencies and settings needed to construct a [`Proxy`].
 pub struct ProxyDependencies {
     pub net: Arc<dyn StreamConnector>,
-    pub role: Arc<dyn RoleWatch>,
+    pub role: Arc<dyn ClusterWatch>,
     pub gate_resolver: Arc<dyn GateAddressResolver>,
     pub tls: Option<ClusterTls>,
     /// How client connections are handled: TLS, load balancers and session migration.

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use quorate_types::NodeId;
 
-use crate::RoleWatch;
+use crate::ClusterWatch;
 use crate::backend::pinned::decrement;
 use crate::fresh::ReplicaCatchUpWaiter;
 use crate::fresh::commit_tracker::ClientCommitTracker;
@@ -60,7 +60,7 @@ impl ReadBalancer {
     /// support fresh reads.
     pub(crate) fn new_session_freshness(
         &self,
-        role: &dyn RoleWatch,
+        role: &dyn ClusterWatch,
         commit_tracker: &Arc<ClientCommitTracker>,
     ) -> Option<Arc<SessionReadFreshness>> {
         let new_coordinator =

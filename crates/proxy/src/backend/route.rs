@@ -19,7 +19,7 @@ const LAG_EVICTION_FACTOR: u64 = 2;
 pub(crate) struct RoutingState {
     pub(crate) primary: Option<NodeId>,
     pub(crate) epoch: Option<Epoch>,
-    /// See [`RoleWatch::is_primary_silent`](crate::RoleWatch::is_primary_silent).
+    /// See [`ClusterWatch::is_primary_silent`](crate::ClusterWatch::is_primary_silent).
     pub(crate) is_primary_silent: bool,
     /// The replicas that are healthy enough to keep their read-only sessions.
     pub(crate) healthy_replicas: BTreeSet<NodeId>,

@@ -8,7 +8,7 @@ mod target;
 
 use std::time::Duration;
 
-use quorate_proxy::RoleWatch;
+use quorate_proxy::ClusterWatch;
 use quorate_role::{MysqldLifecycleState, RoleInput};
 use quorate_types::{ClusterView, Epoch, NodeId, Role};
 use tokio::time::{Instant, sleep, timeout};

@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use quorate_mysql_wire::Connection;
 use quorate_mysqld::{AdminSession, FEED_USER, Host};
 use quorate_net::Net;
-use quorate_proxy::{ConnectionClass, RoleWatch};
+use quorate_proxy::{ClusterWatch, ConnectionClass};
 use quorate_replication::{FeedServer, LocalReplica};
 use quorate_types::{GtidSet, Secret, error_chain};
 use tokio::sync::Mutex;
