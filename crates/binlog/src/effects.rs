@@ -1,6 +1,7 @@
 //! Counts the rows that a transaction changed. The proxy uses the counts to reconstruct the OK
 //! response (affected rows, last insert id) of a statement whose server was lost after the commit.
 
+use std::collections::BTreeMap;
 use std::io::Read;
 
 use crate::body::QueryEvent;
@@ -31,46 +32,47 @@ pub struct TransactionChangeSummary {
 }
 
 /// The number of rows that a transaction inserted, updated and deleted in one table.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TableAffectedRows {
-    map: TableMap,
+    pub schema: Vec<u8>,
+    pub name: Vec<u8>,
+    pub column_count: usize,
     pub inserted: u64,
     pub updated: u64,
     pub deleted: u64,
     /// Whether the counts may include rows changed by foreign key cascades, which MySQL does not
     /// report as affected rows.
     pub may_cascade: bool,
-    /// Integer values of the first inserted row, indexed by column.
-    first_row_integers: Vec<Option<i64>>,
+    /// The integers of the first inserted row by column, each read as signed and as unsigned.
+    pub first_row_integers: BTreeMap<usize, [u64; 2]>,
 }
 
 impl TableAffectedRows {
     #[must_use]
     pub fn is_table(&self, schema: &[u8], name: &[u8]) -> bool {
-        (&*self.map.schema, &*self.map.name) == (schema, name)
+        (&*self.schema, &*self.name) == (schema, name)
     }
 
     #[must_use]
     pub fn column_count(&self) -> usize {
-        self.map.column_count()
+        self.column_count
     }
 
     #[must_use]
     pub fn schema(&self) -> &[u8] {
-        &self.map.schema
+        &self.schema
     }
 
     #[must_use]
     pub fn name(&self) -> &[u8] {
-        &self.map.name
+        &self.name
     }
 
     /// Returns an integer column of the first inserted row, encoded like the last insert id of an
     /// OK packet. `column` is zero-based.
     #[must_use]
     pub fn first_insert_id(&self, column: usize, is_unsigned: bool) -> Option<u64> {
-        let value = self.first_row_integers.get(column).copied().flatten()?;
-        self.map.to_insert_id(column, value, is_unsigned)
+        Some(self.first_row_integers.get(&column)?[usize::from(is_unsigned)])
     }
 }
 
@@ -93,6 +95,8 @@ impl TransactionChangeSummary {
 #[derive(Default)]
 struct ChangeSummaryParser {
     effects: TransactionChangeSummary,
+    /// The map of each table in `effects`.
+    maps: Vec<TableMap>,
     has_begun: bool,
     is_decompressed: bool,
     is_complete: bool,
@@ -173,15 +177,14 @@ impl ChangeSummaryParser {
         let map = TableMap::parse(body)?;
         let tables = &mut self.effects.tables;
         // Each statement of a transaction logs the table map again.
-        if tables.iter().all(|table| table.map != map) {
+        if !self.maps.contains(&map) {
             tables.push(TableAffectedRows {
-                map,
-                inserted: 0,
-                updated: 0,
-                deleted: 0,
-                may_cascade: false,
-                first_row_integers: Vec::new(),
+                schema: map.schema.clone(),
+                name: map.name.clone(),
+                column_count: map.column_count(),
+                ..TableAffectedRows::default()
             });
+            self.maps.push(map);
         }
         Ok(())
     }
@@ -190,19 +193,30 @@ impl ChangeSummaryParser {
         const NO_FOREIGN_KEY_CHECKS: u16 = 2;
         let mut cursor = Cursor::new(body);
         let head = RowEventHeader::parse(event_type, &mut cursor)?;
-        let mut tables = self.effects.tables.iter_mut().rev();
-        let table = tables.find(|table| table.map.id == head.table_id);
-        let table = table.ok_or(EventError::Malformed("table id"))?;
+        let mut tables = self.effects.tables.iter_mut().zip(&self.maps).rev();
+        let table = tables.find(|(_, map)| map.id == head.table_id);
+        let (table, map) = table.ok_or(EventError::Malformed("table id"))?;
         if head.column_count != table.column_count() {
             return Err(EventError::Malformed("column count"));
         }
         table.may_cascade |= head.flags & NO_FOREIGN_KEY_CHECKS != 0;
         while !cursor.is_empty() {
             let is_first = event_type == EventType::WRITE_ROWS && table.inserted == 0;
-            let integers = is_first.then_some(&mut table.first_row_integers);
-            table.map.skip_row(&mut cursor, head.present, integers)?;
+            let mut integers = Vec::new();
+            map.skip_row(&mut cursor, head.present, is_first.then_some(&mut integers))?;
+            table
+                .first_row_integers
+                .extend(
+                    integers
+                        .into_iter()
+                        .enumerate()
+                        .filter_map(|(column, value)| {
+                            let read = |is_unsigned| map.to_insert_id(column, value?, is_unsigned);
+                            Some((column, [read(false)?, read(true)?]))
+                        }),
+                );
             if let Some(present) = head.present_after {
-                table.map.skip_row(&mut cursor, present, None)?;
+                map.skip_row(&mut cursor, present, None)?;
             }
             *match event_type {
                 EventType::WRITE_ROWS => &mut table.inserted,
