@@ -82,6 +82,7 @@ pub(super) fn parse(text: &str, base_dir: &Path) -> Result<Config, Vec<ConfigPro
         tree: tree.into_inner(),
         problems,
     };
+    validator.check_proxy_port(&raw);
     let config = validator.build_config(raw, base_dir);
     match config {
         Some(config) if validator.problems.is_empty() => Ok(config),
@@ -179,6 +180,17 @@ impl ConfigValidator<'_> {
         }
     }
 
+    fn check_proxy_port(&mut self, raw: &RawConfig) {
+        if raw.listen.proxies.is_some()
+            && raw.tls.as_ref().is_some_and(|tls| tls.proxy_ca.is_none())
+        {
+            self.report(
+                "listen.proxies",
+                "requires tls.proxy_ca, which `quorate add-proxy` generates",
+            );
+        }
+    }
+
     fn build_config(&mut self, raw: RawConfig, base_dir: &Path) -> Option<Config> {
         self.check_node_id(&raw);
         let listen = self.parse_listen(&raw.listen);
@@ -234,6 +246,7 @@ impl ConfigValidator<'_> {
                 ca: base_dir.join(tls.ca),
                 cert: base_dir.join(tls.cert),
                 key: base_dir.join(tls.key),
+                proxy_ca: tls.proxy_ca.map(|file| base_dir.join(file)),
             }),
             applications: raw.applications.resolve(base_dir),
             timing: raw.timing,
@@ -293,7 +306,15 @@ impl ConfigValidator<'_> {
         let split = raw.read_write_split.as_ref();
         let split = split.map(|split| parse("read_write_split", split));
         let health = raw.health.as_ref().map(|health| parse("health", health));
+        let proxies = raw
+            .proxies
+            .as_ref()
+            .map(|proxies| parse("proxies", proxies));
         Some(ListenConfig {
+            proxies: match proxies {
+                Some(proxies) => Some(proxies?),
+                None => None,
+            },
             read_write: read_write?,
             read_only: read_only?,
             feed: feed?,

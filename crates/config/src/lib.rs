@@ -113,6 +113,8 @@ pub struct ListenConfig<A = Endpoint> {
     /// The address of the health check port for load balancers, which needs no authentication.
     /// Default: none.
     pub health: Option<A>,
+    /// The address for standalone proxies. Default: none.
+    pub proxies: Option<A>,
 }
 
 impl<A> ListenConfig<A> {
@@ -129,6 +131,7 @@ impl<A> ListenConfig<A> {
         let split = self.read_write_split.as_ref();
         addresses.extend(split.map(|split| ("read_write_split", split)));
         addresses.extend(self.health.as_ref().map(|health| ("health", health)));
+        addresses.extend(self.proxies.as_ref().map(|proxies| ("proxies", proxies)));
         addresses
     }
 }
@@ -246,6 +249,8 @@ pub struct TlsConfig {
     pub cert: PathBuf,
     /// The private key of this node's certificate.
     pub key: PathBuf,
+    /// The certificate of the CA that signed those of the standalone proxies. Only `listen.proxies` trusts it.
+    pub proxy_ca: Option<PathBuf>,
 }
 
 /// The `[timing]` section: timeouts and intervals. In the file, each key has the suffix `_ms` and a

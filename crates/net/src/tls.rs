@@ -67,6 +67,8 @@ pub enum TlsError {
     },
     #[error("other nodes would reject this node's certificate: {}", problems.join("; "))]
     InvalidCertificate { problems: Vec<String> },
+    #[error("{} has a CA that `tls.ca` also trusts, so a proxy could act as a node; use a separate CA", path.display())]
+    SharedCa { path: PathBuf },
 }
 
 /// Mutual TLS configuration of a node: its own certificate and the cluster CA.
@@ -134,6 +136,30 @@ impl ClusterTls {
         self.certificate_expiry
             .send_replace(certificate_expiry(ca, certificate));
         Ok(())
+    }
+
+    /// Loads this node's certificate with the CA of the standalone proxies in place of the cluster's.
+    ///
+    /// # Errors
+    /// The same as for [`Self::load`]. Also fails if the cluster's CA is among those CAs, or has signed one.
+    pub fn for_proxies(&self, proxy_ca: &Path) -> std::result::Result<Self, TlsError> {
+        let files = [read_certificates(&self.ca)?, read_certificates(proxy_ca)?];
+        let [cluster, proxies] = files.each_ref().map(|file| {
+            file.iter()
+                .filter_map(|der| Some(x509_parser::parse_x509_certificate(der).ok()?.1))
+                .collect::<Vec<_>>()
+        });
+        for proxy in &proxies {
+            let issuer = Some(proxy.issuer()).filter(|issuer| *issuer != proxy.subject());
+            if cluster.iter().any(|ca| {
+                ca.public_key().raw == proxy.public_key().raw || Some(ca.subject()) == issuer
+            }) {
+                return Err(TlsError::SharedCa {
+                    path: proxy_ca.to_owned(),
+                });
+            }
+        }
+        Self::load(proxy_ca, &self.certificate, &self.key)
     }
 
     /// Subscribes to the expiry time of the current certificate, as a Unix timestamp in seconds.

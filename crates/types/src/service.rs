@@ -9,6 +9,8 @@ const DISK_WAIT_MAX_MS: u64 = 500;
 /// of these problems. An older version reports the default.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServiceHealth {
+    /// The node's port for standalone proxies, or 0.
+    pub proxy_port: u32,
     /// The human-readable reason why commits cannot complete on this node. Empty if they can.
     pub commit_problem: String,
     /// The human-readable reason why the node's server admits no new client. Empty if it does.

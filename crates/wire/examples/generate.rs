@@ -21,6 +21,7 @@ pub(crate) fn generate(package: &Path) -> Result<String, Box<dyn Error>> {
         "catalog",
         "outcome",
         "passwords",
+        "proxies",
         "reads",
         "statements",
     ]

@@ -354,7 +354,11 @@ impl From<RaftRole> for v1::RaftRole {
     }
 }
 
-fn role_from_wire(number: i32) -> Result<Role, DecodeError> {
+/// Converts a protobuf enum value into a role.
+///
+/// # Errors
+/// Fails for an unknown value.
+pub fn role_from_wire(number: i32) -> Result<Role, DecodeError> {
     Ok(match v1::Role::try_from(number) {
         Ok(v1::Role::Primary) => Role::Primary,
         Ok(v1::Role::Replica) => Role::Replica,

@@ -30,7 +30,7 @@ pub mod v1 {
     include!("generated/quorate.v1.rs");
 }
 
-pub use admin::{NodeStatusReport, RaftRole, cluster_view, status_reply};
+pub use admin::{NodeStatusReport, RaftRole, cluster_view, role_from_wire, status_reply};
 pub use command::{decode_command, encode_command, encoded_len};
 pub use error::DecodeError;
 pub use following::{writer_from_wire, writer_to_wire};

@@ -54,6 +54,8 @@ pub struct ClientAccount {
     pub password_set_at: String,
     /// The columns that store the account's `REQUIRE` clause. Empty if it has none.
     pub tls_requirement: String,
+    /// Whether the account has `FAILED_LOGIN_ATTEMPTS`.
+    pub locks_after_failures: bool,
 }
 
 impl ClientAccount {
@@ -148,7 +150,8 @@ impl AdminSession {
              account_locked = 'Y', password_expired = 'Y' OR \
              IFNULL({lifetime} > 0 AND password_last_changed + INTERVAL {lifetime} DAY < NOW(), 0), \
              NOT @@GLOBAL.skip_name_resolve AND 'localhost' LIKE Host, UNIX_TIMESTAMP(password_last_changed), \
-             IF(ssl_type = '', '', CONCAT_WS(' ', ssl_type, HEX(ssl_cipher), HEX(x509_issuer), HEX(x509_subject))) \
+             IF(ssl_type = '', '', CONCAT_WS(' ', ssl_type, HEX(ssl_cipher), HEX(x509_issuer), HEX(x509_subject))), \
+             JSON_CONTAINS_PATH(User_attributes, 'one', '$.Password_locking') \
              FROM mysql.user WHERE User IN ('', {})",
             quote(name)
         );
@@ -183,6 +186,7 @@ impl AdminSession {
                     name: format!("{user}@{host}"),
                     password_set_at: row.text(9).unwrap_or_default(),
                     tls_requirement: row.text(10).unwrap_or_default(),
+                    locks_after_failures: row.text(11).as_deref() == Some("1"),
                 },
                 host,
             });

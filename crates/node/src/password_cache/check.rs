@@ -176,6 +176,7 @@ impl MysqlPasswordVerifier {
             name: reply.name,
             password_set_at: reply.password_set_at,
             tls_requirement: reply.tls_requirement,
+            ..ClientAccount::default()
         })
     }
 

@@ -147,8 +147,16 @@ impl LocalNodeStatusBuilder {
 
     fn service(&self) -> ServiceHealth {
         let warnings = current_warnings(&self.context);
+        let port = self
+            .context
+            .config
+            .listen
+            .proxies
+            .as_ref()
+            .and_then(quorate_net::Endpoint::port);
         ServiceHealth {
             warnings,
+            proxy_port: port.map_or(0, u32::from),
             ..self.context.shared.service.borrow().clone()
         }
     }

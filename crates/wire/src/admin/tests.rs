@@ -47,6 +47,7 @@ fn node_view(role: Role) -> NodeView {
             login_problem: "too many connections".to_owned(),
             disk_sync_us: 400,
             disk_wait_ms: 3,
+            proxy_port: 7019,
             disk_free_bytes: Some(0),
             connections: 130,
             connections_max: 131,

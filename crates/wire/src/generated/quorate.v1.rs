@@ -1654,6 +1654,9 @@ pub struct ServiceHealth {
     /// The number of connections that clients may use. 0 if unknown.
     #[prost(uint64, tag = "7")]
     pub connections_max: u64,
+    /// The node's port for standalone proxies, on the host of its gate. 0 if it has none.
+    #[prost(uint32, tag = "20")]
+    pub proxy_port: u32,
     /// The problems that need an operator, but do not make the node unhealthy.
     #[prost(message, repeated, tag = "8")]
     pub warnings: ::prost::alloc::vec::Vec<service_health::Warning>,
@@ -6711,446 +6714,6 @@ pub mod outcomes_server {
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct KnownPasswordsRequest {
-    /// The `version` of the previous reply, or 0.
-    #[prost(uint64, tag = "1")]
-    pub version: u64,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct KnownPasswordsReply {
-    /// A value that changes with each new password and with each start of the node.
-    #[prost(uint64, tag = "1")]
-    pub version: u64,
-    /// The passwords, encrypted with a key derived from the cluster's secrets. Empty if the version is
-    /// unchanged or no passwords are known.
-    #[prost(bytes = "bytes", tag = "2")]
-    pub sealed: ::prost::bytes::Bytes,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct AccountRequest {
-    /// The user name with which the application logs in.
-    #[prost(string, tag = "1")]
-    pub user: ::prost::alloc::string::String,
-    /// The client's IP address. Empty if it is unknown.
-    #[prost(string, tag = "2")]
-    pub client_address: ::prost::alloc::string::String,
-    /// Whether the caller enforces host restrictions. If neither node does, the account is the one for
-    /// 127.0.0.1.
-    #[prost(bool, tag = "3")]
-    pub enforces_hosts: bool,
-    /// Whether to return the passwords of all accounts for the user name, whatever their host. The
-    /// reply's `plugin` is then a comma-separated list.
-    #[prost(bool, tag = "4")]
-    pub any_host: bool,
-    /// Whether the client has just logged in to this server. The lookup then does not wait for account
-    /// changes in progress.
-    #[prost(bool, tag = "5")]
-    pub is_after_login: bool,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct AccountReply {
-    /// The account's authentication plugin. Empty if no such account exists for clients that connect
-    /// through the node's gate.
-    #[prost(string, tag = "1")]
-    pub plugin: ::prost::alloc::string::String,
-    /// The account's stored password hashes, in hex and separated by commas, encrypted like
-    /// `KnownPasswordsReply.sealed`.
-    #[prost(bytes = "bytes", tag = "2")]
-    pub sealed: ::prost::bytes::Bytes,
-    /// The reason why a login fails regardless of the password. Empty if the correct password is
-    /// accepted.
-    #[prost(string, tag = "3")]
-    pub obstacle: ::prost::alloc::string::String,
-    /// The account's name, as `user@host`. Older nodes leave this and the next two fields empty.
-    #[prost(string, tag = "8")]
-    pub name: ::prost::alloc::string::String,
-    /// When the primary password was set, in seconds since the Unix epoch.
-    #[prost(string, tag = "9")]
-    pub password_set_at: ::prost::alloc::string::String,
-    /// The account's `REQUIRE` clause in an arbitrary encoding. Empty if it has none.
-    #[prost(string, tag = "10")]
-    pub tls_requirement: ::prost::alloc::string::String,
-}
-/// Generated client implementations.
-pub mod passwords_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// Shares the application passwords that a node's proxy has learned from client logins with other
-    /// nodes, which need them after a restart (protocol 6). It requires a node certificate.
-    #[derive(Debug, Clone)]
-    pub struct PasswordsClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl PasswordsClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
-    impl<T> PasswordsClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> PasswordsClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            PasswordsClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// Returns the passwords that this node has learned.
-        pub async fn known(
-            &mut self,
-            request: impl tonic::IntoRequest<super::KnownPasswordsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::KnownPasswordsReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quorate.v1.Passwords/Known",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.v1.Passwords", "Known"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Returns the current authentication data of an account on this node's server, so that a proxy
-        /// never logs in on behalf of a client with a password that would be refused. Older nodes do not
-        /// implement this method.
-        pub async fn account(
-            &mut self,
-            request: impl tonic::IntoRequest<super::AccountRequest>,
-        ) -> std::result::Result<tonic::Response<super::AccountReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quorate.v1.Passwords/Account",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.v1.Passwords", "Account"));
-            self.inner.unary(req, path, codec).await
-        }
-    }
-}
-/// Generated server implementations.
-pub mod passwords_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with PasswordsServer.
-    #[async_trait]
-    pub trait Passwords: std::marker::Send + std::marker::Sync + 'static {
-        /// Returns the passwords that this node has learned.
-        async fn known(
-            &self,
-            request: tonic::Request<super::KnownPasswordsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::KnownPasswordsReply>,
-            tonic::Status,
-        >;
-        /// Returns the current authentication data of an account on this node's server, so that a proxy
-        /// never logs in on behalf of a client with a password that would be refused. Older nodes do not
-        /// implement this method.
-        async fn account(
-            &self,
-            request: tonic::Request<super::AccountRequest>,
-        ) -> std::result::Result<tonic::Response<super::AccountReply>, tonic::Status>;
-    }
-    /// Shares the application passwords that a node's proxy has learned from client logins with other
-    /// nodes, which need them after a restart (protocol 6). It requires a node certificate.
-    #[derive(Debug)]
-    pub struct PasswordsServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> PasswordsServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for PasswordsServer<T>
-    where
-        T: Passwords,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/quorate.v1.Passwords/Known" => {
-                    #[allow(non_camel_case_types)]
-                    struct KnownSvc<T: Passwords>(pub Arc<T>);
-                    impl<
-                        T: Passwords,
-                    > tonic::server::UnaryService<super::KnownPasswordsRequest>
-                    for KnownSvc<T> {
-                        type Response = super::KnownPasswordsReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::KnownPasswordsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Passwords>::known(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = KnownSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quorate.v1.Passwords/Account" => {
-                    #[allow(non_camel_case_types)]
-                    struct AccountSvc<T: Passwords>(pub Arc<T>);
-                    impl<T: Passwords> tonic::server::UnaryService<super::AccountRequest>
-                    for AccountSvc<T> {
-                        type Response = super::AccountReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::AccountRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Passwords>::account(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = AccountSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
-        }
-    }
-    impl<T> Clone for PasswordsServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "quorate.v1.Passwords";
-    impl<T> tonic::server::NamedService for PasswordsServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
-    }
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ShownRequest {
     /// The Raft log index to wait for.
     #[prost(uint64, tag = "1")]
@@ -7851,6 +7414,1633 @@ pub mod reads_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "quorate.v1.Reads";
     impl<T> tonic::server::NamedService for ReadsServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Nothing {}
+/// A field is unset if it has not changed. The first update has a view and the programs.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ProxyUpdate {
+    /// Sent when the routing changes, and at least every 500 ms.
+    #[prost(message, optional, tag = "1")]
+    pub view: ::core::option::Option<ProxyView>,
+    #[prost(message, optional, tag = "2")]
+    pub programs: ::core::option::Option<ProxyPrograms>,
+    #[prost(message, optional, tag = "3")]
+    pub hold: ::core::option::Option<HoldRequest>,
+    /// Increases with each `hold` on this stream.
+    #[prost(uint64, tag = "4")]
+    pub hold_id: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProxyHoldReply {
+    #[prost(uint64, tag = "1")]
+    pub hold_id: u64,
+    #[prost(bool, tag = "2")]
+    pub is_idle: bool,
+}
+/// The part of a node's cluster view that routing depends on.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ProxyView {
+    #[prost(fixed64, tag = "1")]
+    pub cluster_id: u64,
+    #[prost(uint64, tag = "2")]
+    pub node: u64,
+    #[prost(bool, tag = "3")]
+    pub has_leader_contact: bool,
+    /// The log index at which `epoch` is current.
+    #[prost(uint64, tag = "4")]
+    pub applied_index: u64,
+    #[prost(message, optional, tag = "5")]
+    pub epoch: ::core::option::Option<LogId>,
+    #[prost(uint64, optional, tag = "6")]
+    pub primary: ::core::option::Option<u64>,
+    #[prost(message, repeated, tag = "7")]
+    pub nodes: ::prost::alloc::vec::Vec<proxy_view::Node>,
+    #[prost(message, optional, tag = "8")]
+    pub settings: ::core::option::Option<proxy_view::Settings>,
+}
+/// Nested message and enum types in `ProxyView`.
+pub mod proxy_view {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Node {
+        #[prost(uint64, tag = "1")]
+        pub id: u64,
+        /// The address of its port for proxies. Empty if it has none, or is unreachable.
+        #[prost(string, tag = "2")]
+        pub address: ::prost::alloc::string::String,
+        #[prost(enumeration = "super::Role", tag = "3")]
+        pub role: i32,
+        /// Whether it is healthy, and within the time limit for replication lag.
+        #[prost(bool, tag = "4")]
+        pub is_fit: bool,
+        #[prost(bool, tag = "5")]
+        pub is_stopping: bool,
+        #[prost(bool, tag = "6")]
+        pub is_full: bool,
+        #[prost(uint64, tag = "7")]
+        pub lag_transactions: u64,
+        #[prost(uint64, tag = "8")]
+        pub sessions: u64,
+    }
+    /// The settings of the node's own application ports.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Settings {
+        #[prost(uint64, tag = "1")]
+        pub connection_wait_ms: u64,
+        #[prost(uint64, tag = "2")]
+        pub max_lag_transactions: u64,
+        #[prost(bool, tag = "3")]
+        pub read_only_falls_back: bool,
+        #[prost(bool, tag = "4")]
+        pub requires_rollback: bool,
+        /// The age of the commits that a read on a replica may miss. Unset if there is no limit.
+        #[prost(uint64, optional, tag = "5")]
+        pub max_staleness_ms: ::core::option::Option<u64>,
+        /// Without that limit: whether a session must see its own commits.
+        #[prost(bool, tag = "6")]
+        pub reads_own_commits: bool,
+        #[prost(bool, tag = "7")]
+        pub alters_online: bool,
+        #[prost(bool, tag = "8")]
+        pub allows_plain_alter: bool,
+    }
+}
+/// The names of the stored programs, grouped by their effects on a session.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProxyPrograms {
+    #[prost(bool, tag = "1")]
+    pub is_unlisted: bool,
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    pub untracked: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub tracked_procedures: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(bool, tag = "4")]
+    pub knows_implicitly_run: bool,
+    #[prost(bytes = "bytes", repeated, tag = "5")]
+    pub implicitly_run: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(bytes = "bytes", repeated, tag = "6")]
+    pub insert_id_readers: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(bytes = "bytes", repeated, tag = "7")]
+    pub connection_id_readers: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProxyAccountRequest {
+    #[prost(string, tag = "1")]
+    pub user: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub is_after_login: bool,
+}
+/// The fields are those of `AccountReply`. All are empty if there is no such account.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProxyAccountReply {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The SHA-256 of each salted password hash with its salt, and a constant for any other.
+    #[prost(string, repeated, tag = "2")]
+    pub password_digests: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "3")]
+    pub password_set_at: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub tls_requirement: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub obstacle: ::prost::alloc::string::String,
+    #[prost(bool, tag = "6")]
+    pub locks_after_failures: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CommitsRequest {
+    #[prost(fixed64, tag = "1")]
+    pub cluster_id: u64,
+    #[prost(message, optional, tag = "2")]
+    pub epoch: ::core::option::Option<LogId>,
+    #[prost(uint32, tag = "3")]
+    pub connection_id: u32,
+    /// Only the entries after this log index are searched.
+    #[prost(uint64, tag = "4")]
+    pub after: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CommitsReply {
+    #[prost(message, repeated, tag = "1")]
+    pub commits: ::prost::alloc::vec::Vec<commits_reply::Commit>,
+}
+/// Nested message and enum types in `CommitsReply`.
+pub mod commits_reply {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Commit {
+        #[prost(message, optional, tag = "1")]
+        pub gtid: ::core::option::Option<super::Gtid>,
+        #[prost(bool, tag = "2")]
+        pub is_marked: bool,
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EffectsRequest {
+    #[prost(message, optional, tag = "1")]
+    pub connection: ::core::option::Option<CommitsRequest>,
+    /// The proof from the gate that the caller opened this connection.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub ticket: ::prost::bytes::Bytes,
+    #[prost(message, optional, tag = "3")]
+    pub gtid: ::core::option::Option<Gtid>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct EffectsReply {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub schema: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "2")]
+    pub is_ddl: bool,
+    #[prost(bool, tag = "3")]
+    pub is_strict: bool,
+    #[prost(message, repeated, tag = "4")]
+    pub tables: ::prost::alloc::vec::Vec<effects_reply::Table>,
+}
+/// Nested message and enum types in `EffectsReply`.
+pub mod effects_reply {
+    /// An integer of the first inserted row, which may be its insert id.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Integer {
+        #[prost(uint32, tag = "1")]
+        pub column: u32,
+        #[prost(uint64, tag = "2")]
+        pub as_signed: u64,
+        #[prost(uint64, tag = "3")]
+        pub as_unsigned: u64,
+    }
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Table {
+        #[prost(bytes = "bytes", tag = "1")]
+        pub schema: ::prost::bytes::Bytes,
+        #[prost(bytes = "bytes", tag = "2")]
+        pub name: ::prost::bytes::Bytes,
+        #[prost(uint32, tag = "3")]
+        pub column_count: u32,
+        #[prost(uint64, tag = "4")]
+        pub inserted: u64,
+        #[prost(uint64, tag = "5")]
+        pub updated: u64,
+        #[prost(uint64, tag = "6")]
+        pub deleted: u64,
+        #[prost(bool, tag = "7")]
+        pub may_cascade: bool,
+        #[prost(message, repeated, tag = "8")]
+        pub first_row: ::prost::alloc::vec::Vec<Integer>,
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CheckSizeRequest {
+    #[prost(string, tag = "1")]
+    pub schema: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub table: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub change: ::prost::alloc::string::String,
+    #[prost(map = "string, string", tag = "4")]
+    pub settings: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckSizeReply {
+    /// The reason why mysqld executes the statement itself. Unset otherwise.
+    #[prost(string, optional, tag = "1")]
+    pub plain_reason: ::core::option::Option<::prost::alloc::string::String>,
+    /// Whether another change of the table has to finish first.
+    #[prost(bool, tag = "2")]
+    pub must_wait: bool,
+}
+/// Generated client implementations.
+pub mod proxies_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// The only service that a standalone proxy can reach, on `listen.proxies`. Its callers are not
+    /// trusted (decision 13), so no reply may contain SQL text, a message of mysqld or a password hash.
+    #[derive(Debug, Clone)]
+    pub struct ProxiesClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl ProxiesClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> ProxiesClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> ProxiesClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            ProxiesClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Streams the routing state, and the requests to pause for a switchover.
+        pub async fn watch(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::ProxyHoldReply>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::ProxyUpdate>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/quorate.v1.Proxies/Watch");
+            let mut req = request.into_streaming_request();
+            req.extensions_mut().insert(GrpcMethod::new("quorate.v1.Proxies", "Watch"));
+            self.inner.streaming(req, path, codec).await
+        }
+        /// Identifies the account that a user name has for the caller's address.
+        pub async fn account(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ProxyAccountRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ProxyAccountReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.v1.Proxies/Account",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.v1.Proxies", "Account"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Succeeds if this node's server is running.
+        pub async fn server_survived(
+            &mut self,
+            request: impl tonic::IntoRequest<super::Nothing>,
+        ) -> std::result::Result<tonic::Response<super::Nothing>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.v1.Proxies/ServerSurvived",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.v1.Proxies", "ServerSurvived"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists the accepted transactions of a connection, once its epoch has ended.
+        pub async fn commits(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CommitsRequest>,
+        ) -> std::result::Result<tonic::Response<super::CommitsReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.v1.Proxies/Commits",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.v1.Proxies", "Commits"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the row counts of one of those transactions, to the holder of the connection's ticket.
+        pub async fn effects(
+            &mut self,
+            request: impl tonic::IntoRequest<super::EffectsRequest>,
+        ) -> std::result::Result<tonic::Response<super::EffectsReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.v1.Proxies/Effects",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.v1.Proxies", "Effects"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns a log index that covers every transaction accepted before the call.
+        pub async fn read_index(
+            &mut self,
+            request: impl tonic::IntoRequest<super::Nothing>,
+        ) -> std::result::Result<tonic::Response<super::ShownReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.v1.Proxies/ReadIndex",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.v1.Proxies", "ReadIndex"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// The next three methods are those of `Reads`.
+        pub async fn shown(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ShownRequest>,
+        ) -> std::result::Result<tonic::Response<super::ShownReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/quorate.v1.Proxies/Shown");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("quorate.v1.Proxies", "Shown"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn local_names(
+            &mut self,
+            request: impl tonic::IntoRequest<super::LocalNamesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::LocalNamesReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.v1.Proxies/LocalNames",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.v1.Proxies", "LocalNames"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn has_snapshot(
+            &mut self,
+            request: impl tonic::IntoRequest<super::HasSnapshotRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::HasSnapshotReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.v1.Proxies/HasSnapshot",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.v1.Proxies", "HasSnapshot"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns whether a change of a table would be an online schema change.
+        pub async fn check_size(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CheckSizeRequest>,
+        ) -> std::result::Result<tonic::Response<super::CheckSizeReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.v1.Proxies/CheckSize",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.v1.Proxies", "CheckSize"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod proxies_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with ProxiesServer.
+    #[async_trait]
+    pub trait Proxies: std::marker::Send + std::marker::Sync + 'static {
+        /// Server streaming response type for the Watch method.
+        type WatchStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::ProxyUpdate, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Streams the routing state, and the requests to pause for a switchover.
+        async fn watch(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::ProxyHoldReply>>,
+        ) -> std::result::Result<tonic::Response<Self::WatchStream>, tonic::Status>;
+        /// Identifies the account that a user name has for the caller's address.
+        async fn account(
+            &self,
+            request: tonic::Request<super::ProxyAccountRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ProxyAccountReply>,
+            tonic::Status,
+        >;
+        /// Succeeds if this node's server is running.
+        async fn server_survived(
+            &self,
+            request: tonic::Request<super::Nothing>,
+        ) -> std::result::Result<tonic::Response<super::Nothing>, tonic::Status>;
+        /// Lists the accepted transactions of a connection, once its epoch has ended.
+        async fn commits(
+            &self,
+            request: tonic::Request<super::CommitsRequest>,
+        ) -> std::result::Result<tonic::Response<super::CommitsReply>, tonic::Status>;
+        /// Returns the row counts of one of those transactions, to the holder of the connection's ticket.
+        async fn effects(
+            &self,
+            request: tonic::Request<super::EffectsRequest>,
+        ) -> std::result::Result<tonic::Response<super::EffectsReply>, tonic::Status>;
+        /// Returns a log index that covers every transaction accepted before the call.
+        async fn read_index(
+            &self,
+            request: tonic::Request<super::Nothing>,
+        ) -> std::result::Result<tonic::Response<super::ShownReply>, tonic::Status>;
+        /// The next three methods are those of `Reads`.
+        async fn shown(
+            &self,
+            request: tonic::Request<super::ShownRequest>,
+        ) -> std::result::Result<tonic::Response<super::ShownReply>, tonic::Status>;
+        async fn local_names(
+            &self,
+            request: tonic::Request<super::LocalNamesRequest>,
+        ) -> std::result::Result<tonic::Response<super::LocalNamesReply>, tonic::Status>;
+        async fn has_snapshot(
+            &self,
+            request: tonic::Request<super::HasSnapshotRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::HasSnapshotReply>,
+            tonic::Status,
+        >;
+        /// Returns whether a change of a table would be an online schema change.
+        async fn check_size(
+            &self,
+            request: tonic::Request<super::CheckSizeRequest>,
+        ) -> std::result::Result<tonic::Response<super::CheckSizeReply>, tonic::Status>;
+    }
+    /// The only service that a standalone proxy can reach, on `listen.proxies`. Its callers are not
+    /// trusted (decision 13), so no reply may contain SQL text, a message of mysqld or a password hash.
+    #[derive(Debug)]
+    pub struct ProxiesServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> ProxiesServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for ProxiesServer<T>
+    where
+        T: Proxies,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/quorate.v1.Proxies/Watch" => {
+                    #[allow(non_camel_case_types)]
+                    struct WatchSvc<T: Proxies>(pub Arc<T>);
+                    impl<
+                        T: Proxies,
+                    > tonic::server::StreamingService<super::ProxyHoldReply>
+                    for WatchSvc<T> {
+                        type Response = super::ProxyUpdate;
+                        type ResponseStream = T::WatchStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                tonic::Streaming<super::ProxyHoldReply>,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Proxies>::watch(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = WatchSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.v1.Proxies/Account" => {
+                    #[allow(non_camel_case_types)]
+                    struct AccountSvc<T: Proxies>(pub Arc<T>);
+                    impl<
+                        T: Proxies,
+                    > tonic::server::UnaryService<super::ProxyAccountRequest>
+                    for AccountSvc<T> {
+                        type Response = super::ProxyAccountReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ProxyAccountRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Proxies>::account(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AccountSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.v1.Proxies/ServerSurvived" => {
+                    #[allow(non_camel_case_types)]
+                    struct ServerSurvivedSvc<T: Proxies>(pub Arc<T>);
+                    impl<T: Proxies> tonic::server::UnaryService<super::Nothing>
+                    for ServerSurvivedSvc<T> {
+                        type Response = super::Nothing;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::Nothing>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Proxies>::server_survived(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ServerSurvivedSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.v1.Proxies/Commits" => {
+                    #[allow(non_camel_case_types)]
+                    struct CommitsSvc<T: Proxies>(pub Arc<T>);
+                    impl<T: Proxies> tonic::server::UnaryService<super::CommitsRequest>
+                    for CommitsSvc<T> {
+                        type Response = super::CommitsReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CommitsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Proxies>::commits(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CommitsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.v1.Proxies/Effects" => {
+                    #[allow(non_camel_case_types)]
+                    struct EffectsSvc<T: Proxies>(pub Arc<T>);
+                    impl<T: Proxies> tonic::server::UnaryService<super::EffectsRequest>
+                    for EffectsSvc<T> {
+                        type Response = super::EffectsReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::EffectsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Proxies>::effects(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = EffectsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.v1.Proxies/ReadIndex" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReadIndexSvc<T: Proxies>(pub Arc<T>);
+                    impl<T: Proxies> tonic::server::UnaryService<super::Nothing>
+                    for ReadIndexSvc<T> {
+                        type Response = super::ShownReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::Nothing>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Proxies>::read_index(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReadIndexSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.v1.Proxies/Shown" => {
+                    #[allow(non_camel_case_types)]
+                    struct ShownSvc<T: Proxies>(pub Arc<T>);
+                    impl<T: Proxies> tonic::server::UnaryService<super::ShownRequest>
+                    for ShownSvc<T> {
+                        type Response = super::ShownReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ShownRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Proxies>::shown(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ShownSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.v1.Proxies/LocalNames" => {
+                    #[allow(non_camel_case_types)]
+                    struct LocalNamesSvc<T: Proxies>(pub Arc<T>);
+                    impl<
+                        T: Proxies,
+                    > tonic::server::UnaryService<super::LocalNamesRequest>
+                    for LocalNamesSvc<T> {
+                        type Response = super::LocalNamesReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::LocalNamesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Proxies>::local_names(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = LocalNamesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.v1.Proxies/HasSnapshot" => {
+                    #[allow(non_camel_case_types)]
+                    struct HasSnapshotSvc<T: Proxies>(pub Arc<T>);
+                    impl<
+                        T: Proxies,
+                    > tonic::server::UnaryService<super::HasSnapshotRequest>
+                    for HasSnapshotSvc<T> {
+                        type Response = super::HasSnapshotReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::HasSnapshotRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Proxies>::has_snapshot(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = HasSnapshotSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.v1.Proxies/CheckSize" => {
+                    #[allow(non_camel_case_types)]
+                    struct CheckSizeSvc<T: Proxies>(pub Arc<T>);
+                    impl<T: Proxies> tonic::server::UnaryService<super::CheckSizeRequest>
+                    for CheckSizeSvc<T> {
+                        type Response = super::CheckSizeReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CheckSizeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Proxies>::check_size(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CheckSizeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for ProxiesServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "quorate.v1.Proxies";
+    impl<T> tonic::server::NamedService for ProxiesServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KnownPasswordsRequest {
+    /// The `version` of the previous reply, or 0.
+    #[prost(uint64, tag = "1")]
+    pub version: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KnownPasswordsReply {
+    /// A value that changes with each new password and with each start of the node.
+    #[prost(uint64, tag = "1")]
+    pub version: u64,
+    /// The passwords, encrypted with a key derived from the cluster's secrets. Empty if the version is
+    /// unchanged or no passwords are known.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub sealed: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AccountRequest {
+    /// The user name with which the application logs in.
+    #[prost(string, tag = "1")]
+    pub user: ::prost::alloc::string::String,
+    /// The client's IP address. Empty if it is unknown.
+    #[prost(string, tag = "2")]
+    pub client_address: ::prost::alloc::string::String,
+    /// Whether the caller enforces host restrictions. If neither node does, the account is the one for
+    /// 127.0.0.1.
+    #[prost(bool, tag = "3")]
+    pub enforces_hosts: bool,
+    /// Whether to return the passwords of all accounts for the user name, whatever their host. The
+    /// reply's `plugin` is then a comma-separated list.
+    #[prost(bool, tag = "4")]
+    pub any_host: bool,
+    /// Whether the client has just logged in to this server. The lookup then does not wait for account
+    /// changes in progress.
+    #[prost(bool, tag = "5")]
+    pub is_after_login: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AccountReply {
+    /// The account's authentication plugin. Empty if no such account exists for clients that connect
+    /// through the node's gate.
+    #[prost(string, tag = "1")]
+    pub plugin: ::prost::alloc::string::String,
+    /// The account's stored password hashes, in hex and separated by commas, encrypted like
+    /// `KnownPasswordsReply.sealed`.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub sealed: ::prost::bytes::Bytes,
+    /// The reason why a login fails regardless of the password. Empty if the correct password is
+    /// accepted.
+    #[prost(string, tag = "3")]
+    pub obstacle: ::prost::alloc::string::String,
+    /// The account's name, as `user@host`. Older nodes leave this and the next two fields empty.
+    #[prost(string, tag = "8")]
+    pub name: ::prost::alloc::string::String,
+    /// When the primary password was set, in seconds since the Unix epoch.
+    #[prost(string, tag = "9")]
+    pub password_set_at: ::prost::alloc::string::String,
+    /// The account's `REQUIRE` clause in an arbitrary encoding. Empty if it has none.
+    #[prost(string, tag = "10")]
+    pub tls_requirement: ::prost::alloc::string::String,
+}
+/// Generated client implementations.
+pub mod passwords_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Shares the application passwords that a node's proxy has learned from client logins with other
+    /// nodes, which need them after a restart (protocol 6). It requires a node certificate.
+    #[derive(Debug, Clone)]
+    pub struct PasswordsClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl PasswordsClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> PasswordsClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> PasswordsClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            PasswordsClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Returns the passwords that this node has learned.
+        pub async fn known(
+            &mut self,
+            request: impl tonic::IntoRequest<super::KnownPasswordsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::KnownPasswordsReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.v1.Passwords/Known",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.v1.Passwords", "Known"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the current authentication data of an account on this node's server, so that a proxy
+        /// never logs in on behalf of a client with a password that would be refused. Older nodes do not
+        /// implement this method.
+        pub async fn account(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AccountRequest>,
+        ) -> std::result::Result<tonic::Response<super::AccountReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.v1.Passwords/Account",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.v1.Passwords", "Account"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod passwords_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with PasswordsServer.
+    #[async_trait]
+    pub trait Passwords: std::marker::Send + std::marker::Sync + 'static {
+        /// Returns the passwords that this node has learned.
+        async fn known(
+            &self,
+            request: tonic::Request<super::KnownPasswordsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::KnownPasswordsReply>,
+            tonic::Status,
+        >;
+        /// Returns the current authentication data of an account on this node's server, so that a proxy
+        /// never logs in on behalf of a client with a password that would be refused. Older nodes do not
+        /// implement this method.
+        async fn account(
+            &self,
+            request: tonic::Request<super::AccountRequest>,
+        ) -> std::result::Result<tonic::Response<super::AccountReply>, tonic::Status>;
+    }
+    /// Shares the application passwords that a node's proxy has learned from client logins with other
+    /// nodes, which need them after a restart (protocol 6). It requires a node certificate.
+    #[derive(Debug)]
+    pub struct PasswordsServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> PasswordsServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for PasswordsServer<T>
+    where
+        T: Passwords,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/quorate.v1.Passwords/Known" => {
+                    #[allow(non_camel_case_types)]
+                    struct KnownSvc<T: Passwords>(pub Arc<T>);
+                    impl<
+                        T: Passwords,
+                    > tonic::server::UnaryService<super::KnownPasswordsRequest>
+                    for KnownSvc<T> {
+                        type Response = super::KnownPasswordsReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::KnownPasswordsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Passwords>::known(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = KnownSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.v1.Passwords/Account" => {
+                    #[allow(non_camel_case_types)]
+                    struct AccountSvc<T: Passwords>(pub Arc<T>);
+                    impl<T: Passwords> tonic::server::UnaryService<super::AccountRequest>
+                    for AccountSvc<T> {
+                        type Response = super::AccountReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AccountRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Passwords>::account(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AccountSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for PasswordsServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "quorate.v1.Passwords";
+    impl<T> tonic::server::NamedService for PasswordsServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
