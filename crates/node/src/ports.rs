@@ -14,7 +14,7 @@ use quorate_net::{Endpoint, Listener, Net};
 use quorate_proxy::{
     CommitOutcomes, FrontendConfig, Gate, GateAddressResolver, GateDependencies, GateHandle,
     GateHostSettings, LoggedCommit, OnlineSchemaChanges, PeerContacts, PeerPermissions, Proxy,
-    ProxyDependencies, ProxyHandle, ProxySettings, WriteThrottle,
+    ProxyDependencies, ProxyHandle, ProxySettings, TicketedConnection, WriteThrottle,
 };
 use quorate_replication::LocalFeedPace;
 use quorate_types::{Epoch, Gtid, LogIndex, NodeId, Rule};
@@ -94,6 +94,7 @@ impl CommitOutcomes for RaftCommitOutcomeLookup {
         &self,
         gtid: Gtid,
         after: LogIndex,
+        _writer: Option<TicketedConnection>,
     ) -> BoxFuture<'_, Option<TransactionChangeSummary>> {
         let log = RaftLogTransactionReader::new(self.raft.clone());
         async move {

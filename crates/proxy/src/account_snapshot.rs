@@ -16,6 +16,8 @@ pub struct AccountSnapshot {
     pub password_set_at: String,
     /// The account's `REQUIRE` clause in an arbitrary encoding. Empty if it has none.
     pub tls_requirement: String,
+    /// Whether the session's password could not be checked, and trying a discarded one could lock the account.
+    pub needs_all_hashes: bool,
 }
 
 /// The reason why a session must not continue with the account that its user name has now.
@@ -42,9 +44,11 @@ impl AccountSnapshot {
             old.first() == new.first() && self.password_set_at != current.password_set_at;
         let requires_more =
             !current.tls_requirement.is_empty() && current.tls_requirement != self.tls_requirement;
+        let kept = old.iter().filter(|hash| new.contains(hash)).count();
+        let is_password_gone = kept == 0 || (current.needs_all_hashes && kept < old.len());
         if has_details && self.name != current.name {
             Err(AccountChange::OtherAccount)
-        } else if (has_details && is_set_again) || !old.iter().any(|hash| new.contains(hash)) {
+        } else if (has_details && is_set_again) || is_password_gone {
             Err(AccountChange::Replaced)
         } else if has_details && requires_more {
             Err(AccountChange::TlsRequirement)
@@ -60,6 +64,7 @@ mod tests {
 
     fn snapshot(name: &str, hashes: &[&str], set_at: &str, tls: &str) -> AccountSnapshot {
         AccountSnapshot {
+            needs_all_hashes: false,
             name: name.to_owned(),
             password_hashes: hashes.iter().map(|hash| (*hash).to_owned()).collect(),
             password_set_at: set_at.to_owned(),
@@ -96,5 +101,16 @@ mod tests {
         assert_eq!(old.check_unchanged(&new), Ok(()));
         let replaced = snapshot("", &["B"], "", "");
         assert_eq!(new.check_unchanged(&replaced), Err(AccountChange::Replaced));
+    }
+
+    #[test]
+    fn unchecked_password_is_not_tried_if_it_may_be_the_discarded_one() {
+        let (both, mut current) = (
+            snapshot("a@%", &["new", "old"], "1", ""),
+            snapshot("a@%", &["new"], "1", ""),
+        );
+        assert_eq!(both.check_unchanged(&current), Ok(()));
+        current.needs_all_hashes = true;
+        assert_eq!(both.check_unchanged(&current), Err(AccountChange::Replaced));
     }
 }

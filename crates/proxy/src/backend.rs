@@ -24,6 +24,7 @@ pub(crate) mod switchover_pause;
 use quorate_net::BoxIo;
 use quorate_types::{Epoch, NodeId};
 
+use crate::CommitTicket;
 use crate::backend::read_balancer::ReadSessionCountGuard;
 
 /// Identifies the server behind a backend connection: the primary of a given epoch, or a replica.
@@ -50,6 +51,7 @@ pub(crate) struct BackendConnection {
     pub(crate) served_by: BackendPrimaryOrReplica,
     /// Counts this connection towards the server's read load, if it was chosen for reads.
     pub(crate) slot: Option<ReadSessionCountGuard>,
+    pub(crate) ticket: Option<CommitTicket>,
 }
 
 impl BackendConnection {
@@ -58,6 +60,7 @@ impl BackendConnection {
             gate,
             served_by: BackendPrimaryOrReplica::Primary(epoch),
             slot: None,
+            ticket: None,
         }
     }
 
@@ -66,6 +69,7 @@ impl BackendConnection {
             gate,
             served_by: BackendPrimaryOrReplica::Replica(node),
             slot,
+            ticket: None,
         }
     }
 }

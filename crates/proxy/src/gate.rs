@@ -1,6 +1,6 @@
 //! The gate: the only path from a proxy to this node's mysqld.
 //!
-//! The gate admits cluster members only. On the primary it forwards requests only while the node
+//! The gate admits only cluster members and standalone proxies. On the primary it forwards requests only while the node
 //! holds the lease, so a proxy with an outdated view cannot write to a deposed primary (protocol
 //! 4.3).
 //!
@@ -20,13 +20,14 @@ mod session_counts;
 mod silent_peers;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use futures_util::{StreamExt, stream};
-use quorate_net::{BoxIo, ClusterTls, Listener};
+use quorate_net::{BoxIo, ClusterTls, IncomingConnections, Listener};
 use quorate_types::Epoch;
 use tokio::sync::{mpsc, watch};
 
+use crate::CommitTicketIssuer;
 use crate::accept::accept_loop;
 use admission::{AdmissionControl, AdmittedSessionKind};
 use dependencies::GateDependencies;
@@ -46,7 +47,7 @@ const IN_PROCESS_BACKLOG: usize = 64;
 /// received, allows it. When the node stops serving the epoch, forwarding stops in both directions
 /// at once.
 pub struct Gate {
-    service: GateConnectionHandler,
+    service: Arc<GateConnectionHandler>,
     in_process: mpsc::Receiver<BoxIo>,
 }
 
@@ -56,19 +57,21 @@ impl Gate {
         let (to_gate, in_process) = mpsc::channel(IN_PROCESS_BACKLOG);
         let parts = Arc::new(parts);
         let admission = AdmissionControl::new(Arc::clone(&parts));
-        let handle = GateHandle {
+        let mut handle = GateHandle {
+            service: Weak::new(),
             open: admission.open.clone(),
             paused_epoch: admission.paused_epoch.clone(),
             serving: parts.role.serving_epoch(),
             to_gate,
         };
-        let service = GateConnectionHandler {
+        let service = Arc::new(GateConnectionHandler {
             metrics: parts.metrics.port("gate"),
             mysqld: MysqldConnector::new(Arc::clone(&parts)),
             silent_peers: SilentPeerDetector::new(Arc::clone(&parts)),
             parts,
             admission,
-        };
+        });
+        handle.service = Arc::downgrade(&service);
         (
             Self {
                 service,
@@ -88,7 +91,6 @@ impl Gate {
         // If all handles are dropped, no more in-process connections arrive, but the gate keeps
         // serving.
         let in_process = Box::pin(in_process.chain(stream::pending()));
-        let service = Arc::new(service);
         let serve = |incoming, tls: Option<ClusterTls>| {
             let service = &service;
             accept_loop(incoming, "gate", move |io| {
@@ -111,6 +113,7 @@ impl Gate {
 /// A handle for pausing new sessions at a [`Gate`] and for waiting until the gate has closed.
 #[derive(Clone)]
 pub struct GateHandle {
+    service: Weak<GateConnectionHandler>,
     open: SessionCounts<AdmittedSessionKind>,
     paused_epoch: watch::Sender<Option<Epoch>>,
     serving: watch::Receiver<Option<Epoch>>,
@@ -118,6 +121,22 @@ pub struct GateHandle {
 }
 
 impl GateHandle {
+    /// Serves the authenticated connections of standalone proxies until the future is dropped.
+    pub async fn serve_standalone(
+        self,
+        incoming: IncomingConnections,
+        tickets: Arc<dyn CommitTicketIssuer>,
+    ) {
+        let Some(service) = self.service.upgrade() else {
+            return;
+        };
+        accept_loop(incoming, "proxies", move |io| {
+            let (service, tickets) = (Arc::clone(&service), Arc::clone(&tickets));
+            async move { service.handle_standalone(io, &*tickets).await }
+        })
+        .await;
+    }
+
     /// Waits until no session of an epoch that is no longer served can write to its client.
     ///
     /// The caller must first set `RoleWatch::serving_epoch` to `None`. After this returns, nothing

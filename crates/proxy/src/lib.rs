@@ -7,6 +7,9 @@
 //! lease. The crate reaches the rest of the node through traits such as [`RoleWatch`], which the
 //! `node` crate implements.
 //!
+//! A *standalone* proxy runs the same sessions outside the cluster. A gate admits it through
+//! [`GateHandle::serve_standalone`], and trusts nothing that it claims.
+//!
 //! # Invariants
 //! - The crate needs no MySQL credentials of its own. Client passwords, which session migration
 //!   needs, are kept in a pipe so that they are never swapped out.
@@ -46,6 +49,7 @@ mod rare_event;
 mod session;
 mod session_directory;
 mod sql;
+mod standalone;
 mod traits;
 
 pub use crate::backend::proxy::{Proxy, ProxyDependencies, ProxyHandle, ProxySettings};
@@ -65,13 +69,16 @@ pub use gate::{Gate, GateHandle};
 pub use login::FrontendConfig;
 pub use login::proxy_header::skip_proxy_header;
 pub use metrics::ProxyMetrics;
+pub use packets::disconnect::reject_connection;
 pub use session_directory::SessionConnection;
 pub use sql::split::local_views::{ServerDependentViewNames, ViewDefinition};
 pub use sql::stored_programs::StoredPrograms;
+pub use standalone::{ProxyPortService, STANDALONE, address_of_proxy};
 pub use traits::{
-    AccountVerifier, ClusterWatch, CommitOutcomes, ConnectionClass, ConnectionPermit, LoggedCommit,
-    LoginCheckError, MysqldNotAcceptingClientsError, MysqldSessionControl, OnlineAlterStep,
-    OnlineAlterStepResult, OnlineSchemaChanges, RoleWatch, StreamConnector,
+    AccountVerifier, ClusterWatch, CommitOutcomes, CommitTicket, CommitTicketIssuer,
+    ConnectionClass, ConnectionPermit, LoggedCommit, LoginCheckError,
+    MysqldNotAcceptingClientsError, MysqldSessionControl, OnlineAlterStep, OnlineAlterStepResult,
+    OnlineSchemaChanges, RoleWatch, StreamConnector, TicketedConnection,
 };
 
 #[cfg(test)]

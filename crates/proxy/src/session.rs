@@ -18,6 +18,7 @@
 mod auto_increment;
 mod binlog_dump;
 mod binlog_guard;
+mod change_user;
 mod client;
 mod continuity;
 mod crash_check;
@@ -74,12 +75,15 @@ use route::{Action, CommandStage, Delivery, PendingCommand, PreStep};
 use schema_change::SchemaChanges;
 use statement_ids::is_connection_error;
 
-/// Serves one client connection until it is closed.
+const NO_BINLOG_DUMP: &str = "Quorate: this proxy serves no binlog. Connect to the feed of a node, or to its read-write port";
+
+/// Serves one client connection until it is closed. `may_reserve` allows it a connection for administrators.
 pub(crate) async fn serve_session(
     proxy: &Proxy,
     client: BoxIo,
     backend: BackendConnection,
     port: PortKind,
+    may_reserve: bool,
 ) {
     if let PortKind::ReadOnly(Some(freshness)) = &port {
         freshness.mark_has_read();
@@ -90,7 +94,7 @@ pub(crate) async fn serve_session(
     // The futures of rare steps are boxed, so that they take no memory in an idle session.
     let login = tokio::select! {
         biased;
-        login = Box::pin(first_login::log_in(&mut relay)) => login,
+        login = Box::pin(first_login::log_in(&mut relay, may_reserve)) => login,
         reason = wait_for_login_deadline(proxy) => Err(reason),
     };
     let reason = match login {
@@ -148,7 +152,7 @@ impl<'s, 'p> ClientSession<'s, 'p> {
             migration: Migration::new(proxy, port, account),
             reads: matches!(port, PortKind::Split(_))
                 .then(|| ReadRouter::new(proxy, port, account)),
-            schema_changes: SchemaChanges::new(proxy),
+            schema_changes: SchemaChanges::new(proxy, account),
             drain: SessionDrain::new(proxy, port),
         }
     }
@@ -372,6 +376,10 @@ impl<'s, 'p> ClientSession<'s, 'p> {
     /// Sends a command to the server, and forwards any part of the response that the pump cannot.
     async fn send(&mut self, command: PendingCommand, delivery: Delivery) -> Result<(), Interrupt> {
         let relay = &mut *self.relay;
+        if delivery == Delivery::BinlogDump && relay.proxy.is_standalone() {
+            let error = |sequence| error_packet::not_routed(sequence, NO_BINLOG_DUMP);
+            return reject_unsent(relay, &command.packet, error).await;
+        }
         let payload = &command.packet[HEADER_BYTES..];
         relay.tracker.on_sending(payload);
         let translation = relay.translate(&command.packet, delivery).await;
@@ -398,6 +406,7 @@ impl<'s, 'p> ClientSession<'s, 'p> {
             .await?;
         match delivery {
             Delivery::RenumberedPrepare => relay.forward_prepare_response().await,
+            Delivery::ChangeUser => Box::pin(change_user::relay_authentication(relay)).await,
             Delivery::TableDefinition => {
                 let sent = translated.as_deref().unwrap_or(&command.packet);
                 Box::pin(table_definition::forward_definition(relay, sent)).await

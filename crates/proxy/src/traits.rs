@@ -128,6 +128,22 @@ pub struct LoggedCommit {
     pub is_marked: bool,
 }
 
+/// A gate's proof that a standalone proxy has opened a certain connection to the primary.
+pub type CommitTicket = [u8; 32];
+
+/// Issues tickets that every node of the cluster can verify, and that no proxy can forge.
+pub trait CommitTicketIssuer: Send + Sync + 'static {
+    fn issue(&self, epoch: Epoch, connection_id: u32) -> CommitTicket;
+}
+
+/// A standalone proxy's connection to a primary, with the proof that it is its own.
+#[derive(Clone, Copy, Debug)]
+pub struct TicketedConnection {
+    pub epoch: Epoch,
+    pub connection_id: u32,
+    pub ticket: CommitTicket,
+}
+
 /// Looks up in the Raft log the outcome of commits whose responses were lost.
 pub trait CommitOutcomes: Send + Sync + 'static {
     /// Returns the index of the last Raft log entry that this node has applied.
@@ -156,6 +172,7 @@ pub trait CommitOutcomes: Send + Sync + 'static {
         &self,
         _gtid: Gtid,
         _after: LogIndex,
+        _writer: Option<TicketedConnection>,
     ) -> BoxFuture<'_, Option<TransactionChangeSummary>> {
         ready(None).boxed()
     }

@@ -31,7 +31,6 @@ use crate::api::server_check::check_server;
 use crate::api::template;
 use crate::api::{restart, settings};
 use crate::core::context::NodeContext;
-use crate::core::jobs::connection_hold;
 use crate::core::leader::accept_errant::{ErrantGtidRecoveryError, ErrantGtidRecoveryHandler};
 use crate::core::leader::clone_permits::{
     ClonePermitError, ClonePermitManager, ClonePermitRequest, GrantedClonePermit,
@@ -226,7 +225,7 @@ impl Admin for AdminService {
         self.context
             .recent
             .on_connections_paused(epoch, request.longest_ms);
-        let quiet = connection_hold::handle_hold_request(&self.proxy, epoch, request).await;
+        let quiet = self.proxy.hold(epoch, request).await;
         Ok(Response::new(HoldReply { quiet }))
     }
 

@@ -247,6 +247,7 @@ fn to_snapshot(account: ClientAccount) -> AccountSnapshot {
             password_hashes: account.password_hashes,
             password_set_at: account.password_set_at,
             tls_requirement: account.tls_requirement,
+            needs_all_hashes: false,
         },
     }
 }

@@ -13,13 +13,14 @@ use crate::gate::protocol::{
     GateConnectionRejection, GateHandshakeError, GateHandshakeReply, GateHandshakeRequest,
     LOOPBACK, RequestedSessionKind,
 };
+use crate::standalone::{ProxyPortService, STANDALONE};
 
 /// Timeout for connecting to a gate, including TLS. It is short so that the caller can soon try
 /// again or try another node.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time allowed for the gate to connect to its mysqld and reply, in addition to the wait that the
 /// request permits.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Finds the address of a node's gate: the configured override if there is one,
 /// otherwise the address in the cluster view.
@@ -32,6 +33,8 @@ pub trait GateAddressResolver: Send + Sync + 'static {
 pub(crate) enum GateConnectError {
     #[error("the gate address of node {0} is unknown")]
     NoAddress(NodeId),
+    #[error("node {0} accepts no proxies: upgrade it, and set listen.proxies")]
+    NoProxyPort(NodeId),
     #[error("failed to connect to node {node} at {endpoint}: {source}")]
     Connect {
         node: NodeId,
@@ -77,7 +80,10 @@ impl GateConnector<'_> {
     /// and, if the node is the primary, its epoch.
     pub(crate) async fn open(self) -> Result<(BoxIo, Option<Epoch>), GateConnectError> {
         let node = self.to;
-        let endpoint = self.endpoint.ok_or(GateConnectError::NoAddress(node))?;
+        let endpoint = self.endpoint.ok_or(match self.from {
+            STANDALONE => GateConnectError::NoProxyPort(node),
+            _ => GateConnectError::NoAddress(node),
+        })?;
         let timed_out = |_| GateConnectError::Timeout {
             node,
             endpoint: endpoint.clone(),
@@ -90,6 +96,11 @@ impl GateConnector<'_> {
         let connect = async {
             if let Some(local_gate) = self.local_gate {
                 return local_gate.connect().await;
+            }
+            if self.from == STANDALONE {
+                return ProxyPortService::Gate
+                    .connect(self.net, self.tls, node, &endpoint)
+                    .await;
             }
             let io = self.net.open_stream(&endpoint).await?;
             match self.tls {

@@ -6,6 +6,7 @@ use quorate_types::NodeId;
 
 use crate::backend::dial::GateConnectError;
 use crate::fresh::error::FreshnessRequirementError;
+use crate::standalone::process_name;
 
 /// The reason why a session got no connection to a server. The message includes its cause, because
 /// clients receive it as is.
@@ -19,7 +20,7 @@ pub(crate) enum FindBackendError {
     GateTimeout,
     #[error("new connections are paused for a switchover")]
     PausedForSwitchover,
-    #[error("node {node} does not know of a primary; a majority of the nodes may be unreachable")]
+    #[error("{} does not know of a primary; a majority of the nodes may be unreachable", process_name(*.node))]
     NoPrimary { node: NodeId },
     #[error(
         "found no healthy replica within the replication lag limit after {} s{}",

@@ -3,9 +3,12 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use quorate_types::NodeId;
+use tokio::io::AsyncReadExt;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::backend::BackendConnection;
+use crate::backend::dial::REPLY_TIMEOUT;
 use crate::backend::error::FindBackendError;
 use crate::backend::proxy::Proxy;
 use crate::gate::protocol::RequestedSessionKind;
@@ -44,13 +47,9 @@ pub(crate) async fn find_primary(
             let opened = tokio::select! {
                 biased;
                 _ = route.wait_for(|route| route.primary != current_primary) => return Ok(None),
-                opened = proxy.connect_to_gate(primary, peer, purpose, wait) => opened,
+                opened = connect_to_primary(proxy, primary, peer, purpose, wait) => opened,
             };
-            match opened {
-                Ok((gate, Some(epoch))) => Ok(Some(BackendConnection::primary(gate, epoch))),
-                Ok((_, None)) => Err(FindBackendError::NoEpoch { node: primary }),
-                Err(error) => Err(FindBackendError::Gate(error)),
-            }
+            opened.map(Some)
         };
         match timeout_at(deadline, attempt).await {
             Ok(Ok(Some(backend))) => return Ok(backend),
@@ -81,4 +80,31 @@ pub(crate) async fn find_primary(
             Err(_) => return Err(last_error.unwrap_or(FindBackendError::GateTimeout)),
         }
     }
+}
+
+/// Makes one attempt to open a connection that may write.
+pub(crate) async fn connect_to_primary(
+    proxy: &Proxy,
+    node: NodeId,
+    peer: Option<IpAddr>,
+    purpose: RequestedSessionKind,
+    wait: Duration,
+) -> Result<BackendConnection, FindBackendError> {
+    let (gate, epoch) = proxy
+        .connect_to_gate(node, peer, purpose, wait)
+        .await
+        .map_err(FindBackendError::Gate)?;
+    let mut backend =
+        BackendConnection::primary(gate, epoch.ok_or(FindBackendError::NoEpoch { node })?);
+    if proxy.is_standalone() && purpose.gets_ticket() {
+        let read = backend
+            .gate
+            .read_exact(backend.ticket.get_or_insert_default());
+        timeout_at(Instant::now() + REPLY_TIMEOUT, read)
+            .await
+            .ok()
+            .and_then(Result::ok)
+            .ok_or(FindBackendError::GateTimeout)?;
+    }
+    Ok(backend)
 }

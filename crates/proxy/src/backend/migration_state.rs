@@ -31,7 +31,7 @@ pub(crate) struct SharedSessionMigrationState {
     pub(crate) idle_migration_permits: Semaphore,
     pub(crate) first_logins: AuthCacheWarmupLimiter,
     node: NodeId,
-    last_id: AtomicU32,
+    pub(super) last_id: AtomicU32,
 }
 
 impl SharedSessionMigrationState {

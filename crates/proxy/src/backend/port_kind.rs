@@ -8,7 +8,7 @@ use quorate_net::BoxIo;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::backend::error::FindBackendError;
-use crate::backend::find_primary::find_primary;
+use crate::backend::find_primary::{connect_to_primary, find_primary};
 use crate::backend::find_read_backend::{
     ReadBackendPreference, connect_for_reads, find_read_backend,
 };
@@ -165,9 +165,9 @@ pub(crate) async fn is_primary_alive(proxy: &Proxy, lost: BackendPrimaryOrReplic
         return false;
     };
     let purpose = RequestedSessionKind::ReadWrite;
-    let gate = proxy.connect_to_gate(primary, Some(LOOPBACK), purpose, Duration::ZERO);
+    let gate = connect_to_primary(proxy, primary, Some(LOOPBACK), purpose, Duration::ZERO);
     match gate.await {
-        Ok((gate, _)) => sends_greeting(gate).await,
+        Ok(backend) => sends_greeting(backend.gate).await,
         Err(_) => false,
     }
 }

@@ -3,11 +3,13 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_net::{BoxIo, ClusterTls};
 use quorate_types::{Epoch, NodeId, Secret};
+use quorate_wire::v1::HoldRequest;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use zeroize::Zeroizing;
@@ -29,10 +31,14 @@ use crate::locked::locked;
 use crate::login::FrontendConfig;
 use crate::metrics::{PortMetrics, ProxyMetrics, SPLIT_PORT};
 use crate::session_directory::SessionConnection;
+use crate::standalone::STANDALONE;
 use crate::{
     AccountVerifier, ClusterWatch, CommitOutcomes, OnlineSchemaChanges, PeerContacts,
     StreamConnector,
 };
+
+/// The upper limit for a hold, whatever duration another node requests.
+const MAX_HOLD: Duration = Duration::from_secs(30);
 
 /// The timeout and routing settings of the application ports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,7 +72,7 @@ pub struct ProxyDependencies {
     pub tls: Option<ClusterTls>,
     /// How client connections are handled: TLS, load balancers and session migration.
     pub frontend: FrontendConfig,
-    /// This node's ID.
+    /// This node's ID, or [`STANDALONE`].
     pub node: NodeId,
     /// This node's gate, so that sessions on the local mysqld can reach it without a network
     /// connection.
@@ -187,6 +193,28 @@ impl ProxyHandle {
             .await
     }
 
+    /// Pauses or resumes at once, as the primary of `epoch` requests. The future resolves to whether the sessions are idle,
+    /// if the request asks for that.
+    pub fn hold(
+        &self,
+        epoch: Epoch,
+        request: HoldRequest,
+    ) -> impl Future<Output = Option<bool>> + '_ {
+        let [longest, wait] = [request.longest_ms, request.quiet_ms]
+            .map(|ms| Duration::from_millis(ms.into()).min(MAX_HOLD));
+        match longest {
+            Duration::ZERO => self.resume_writes(epoch),
+            _ if request.is_shutdown => self.pause_writes_for_shutdown(epoch, longest),
+            _ => self.pause_writes(epoch, longest),
+        }
+        async move {
+            match wait.is_zero() {
+                true => None,
+                false => self.wait_until_idle(wait, request.leaves_long_out).await,
+            }
+        }
+    }
+
     /// Lifts the pause after an abandoned switchover, so that connections go to this epoch's
     /// primary again.
     pub fn resume_writes(&self, epoch: Epoch) {
@@ -227,6 +255,16 @@ impl Proxy {
                 lock_holders,
             },
         )
+    }
+
+    pub(crate) fn is_standalone(&self) -> bool {
+        self.parts.node == STANDALONE
+    }
+
+    /// Chooses where the session IDs begin. Standalone proxies share one range, and a `KILL` that is meant for one of them
+    /// should match no session on another.
+    pub fn start_session_ids_at(&self, random: u32) {
+        self.migration.last_id.store(random, Ordering::Relaxed);
     }
 
     /// Updates the routing state whenever the cluster view changes. Never returns.

@@ -9,7 +9,7 @@ mod accounts;
 mod login_guard;
 
 use std::io::{ErrorKind, Result};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -19,11 +19,10 @@ use tokio::time::{sleep, timeout};
 
 use super::dependencies::GateDependencies;
 use super::protocol::{GateHandshakeRequest, LOOPBACK, RequestedSessionKind};
+use crate::standalone::LOOPBACK_SUBSTITUTE;
 use accounts::{AccountCache, AccountHosts, Substitution};
 use login_guard::LoginGuard;
 
-/// The preferred substitute address. It is not 127.0.0.1, which has Quorate's own accounts.
-const LOOPBACK_SUBSTITUTE: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 254, 254, 254));
 /// Timeout for a connection from another machine's address. It completes at once or, if the routing
 /// rule is missing, never.
 const TRANSPARENT_TIMEOUT: Duration = Duration::from_millis(500);

@@ -44,6 +44,13 @@ pub(crate) enum RequestedSessionKind {
     Clone,
 }
 
+impl RequestedSessionKind {
+    /// Returns whether a standalone proxy receives a ticket between the `Open` reply and the greeting.
+    pub(crate) fn gets_ticket(self) -> bool {
+        matches!(self, Self::ReadWrite | Self::Migration)
+    }
+}
+
 /// The handshake request that a proxy sends to a gate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct GateHandshakeRequest {

@@ -20,7 +20,6 @@ use super::hosts::MysqldConnector;
 use super::orphans::OrphanedSessionGuard;
 use super::session_counts::SessionCountGuard;
 use super::silent_peers::{PeerActivity, SilentPeerDetector, close_session};
-use crate::ConnectionClass;
 use crate::gate::protocol::{
     ConnectionRejectionReason, GateConnectionRejection, GateHandshakeReply, GateHandshakeRequest,
     RequestedSessionKind,
@@ -28,9 +27,11 @@ use crate::gate::protocol::{
 use crate::gate::read_guard;
 use crate::metrics::PortMetrics;
 use crate::packets::error_packet::ER_CON_COUNT_ERROR;
+use crate::packets::frames::{read_login_frame, write};
 use crate::packets::greeting::GreetingBuffer;
 use crate::pump::{ForwardingStopReason, PumpHooks, pump};
 use crate::rare_event::rare_event;
+use crate::{CommitTicket, CommitTicketIssuer, ConnectionClass};
 
 /// Timeout for the TLS handshake and the gate request together. A cluster member needs one or two
 /// round trips.
@@ -95,10 +96,49 @@ impl GateConnectionHandler {
         let pending = io.pending_slot();
         let handshake = timeout(HANDSHAKE_TIMEOUT, accept_handshake(io, tls)).await;
         pending.release();
-        let Ok(Some((mut client, hello))) = handshake else {
+        let Ok(Some((client, hello))) = handshake else {
             self.metrics.record_refusal("handshake");
             return;
         };
+        self.handle_request(client, hello, None).await;
+    }
+
+    /// Serves a standalone proxy, whose claims about itself and its client are ignored.
+    pub(super) async fn handle_standalone(&self, io: BoxIo, tickets: &dyn CommitTicketIssuer) {
+        let handshake = timeout(HANDSHAKE_TIMEOUT, accept_handshake(io, None))
+            .await
+            .ok()
+            .flatten();
+        let is_allowed = |purpose| {
+            !matches!(
+                purpose,
+                RequestedSessionKind::Clone | RequestedSessionKind::Administrator
+            )
+        };
+        let Some((client, hello)) = handshake.filter(|(_, hello)| is_allowed(hello.purpose)) else {
+            return self.metrics.record_refusal("handshake");
+        };
+        let hello = GateHandshakeRequest {
+            // Like a session of this node's own ports, it is not closed when another node falls silent.
+            from: self.parts.node,
+            client: client.peer(),
+            enforces_hosts: true,
+            ..hello
+        };
+        self.handle_request(
+            client,
+            hello,
+            hello.purpose.gets_ticket().then_some(tickets),
+        )
+        .await;
+    }
+
+    async fn handle_request(
+        &self,
+        mut client: BoxIo,
+        hello: GateHandshakeRequest,
+        tickets: Option<&dyn CommitTicketIssuer>,
+    ) {
         let admitted = match self.admission.admit(&hello).await {
             // Reject the session if the replica does not accept clients, so that the proxy tries
             // another server.
@@ -115,7 +155,7 @@ impl GateConnectionHandler {
             admitted => admitted,
         };
         let refusal = match admitted {
-            Ok(guard) => match self.serve(client, guard, &hello).await {
+            Ok(guard) => match self.serve(client, guard, &hello, tickets).await {
                 Ok(()) => return,
                 Err((returned, refusal)) => {
                     client = returned;
@@ -144,6 +184,7 @@ impl GateConnectionHandler {
         client: BoxIo,
         guard: SessionCountGuard<AdmittedSessionKind>,
         hello: &GateHandshakeRequest,
+        tickets: Option<&dyn CommitTicketIssuer>,
     ) -> Result<(), (BoxIo, GateConnectionRejection)> {
         let class = match (hello.purpose, guard.key.epoch()) {
             (_, None) => ConnectionClass::Reader,
@@ -158,10 +199,14 @@ impl GateConnectionHandler {
             _ = self.admission.wait_for_revocation(guard.key) => return Ok(()),
         };
         let Some(_permit) = permit else {
-            let _ = timeout(HANDSHAKE_TIMEOUT, refuse_at_limit(client, guard)).await;
+            let _ = timeout(
+                HANDSHAKE_TIMEOUT,
+                refuse_at_limit(client, guard, tickets.is_some()),
+            )
+            .await;
             return Ok(());
         };
-        self.serve_with_permit(client, guard, hello).await
+        self.serve_with_permit(client, guard, hello, tickets).await
     }
 
     async fn serve_with_permit(
@@ -169,6 +214,7 @@ impl GateConnectionHandler {
         mut client: BoxIo,
         guard: SessionCountGuard<AdmittedSessionKind>,
         hello: &GateHandshakeRequest,
+        tickets: Option<&dyn CommitTicketIssuer>,
     ) -> Result<(), (BoxIo, GateConnectionRejection)> {
         let local_views = || self.parts.role.local_views_version();
         // A clone can take hours, and is not given up for a short interruption.
@@ -177,6 +223,7 @@ impl GateConnectionHandler {
         let peer = is_watched.then(|| self.silent_peers.watch(hello.from));
         let mut hooks = LeaseCheckingForwardHooks {
             service: self,
+            tickets,
             peer: peer.as_deref(),
             grant: guard.key,
             greeting: GreetingBuffer::default(),
@@ -310,6 +357,25 @@ impl GateConnectionHandler {
         hooks: &mut LeaseCheckingForwardHooks<'_>,
     ) -> ForwardingStopReason {
         let parts = &self.parts;
+        if let Some((tickets, epoch)) = hooks.tickets.zip(hooks.grant.epoch()) {
+            let Ok(Some(greeting)) = read_login_frame(server).await else {
+                return ForwardingStopReason::ServerClosed;
+            };
+            hooks.on_sent_to_client(&greeting);
+            let ticket = hooks
+                .greeting
+                .session_id()
+                .map(|id| tickets.issue(epoch, id));
+            if write(
+                client,
+                &[&ticket.unwrap_or_default()[..], &greeting].concat(),
+            )
+            .await
+            .is_err()
+            {
+                return ForwardingStopReason::ClientClosed;
+            }
+        }
         match hooks.grant {
             // Only the primary is writable, so read-only sessions need a guard only there.
             AdmittedSessionKind::Primary {
@@ -324,12 +390,16 @@ impl GateConnectionHandler {
 async fn refuse_at_limit(
     mut client: BoxIo,
     guard: SessionCountGuard<AdmittedSessionKind>,
+    expects_ticket: bool,
 ) -> std::io::Result<()> {
     let epoch = guard.key.epoch();
     drop(guard);
     GateHandshakeReply::Open { epoch }
         .write(&mut client)
         .await?;
+    if expects_ticket {
+        client.write_all(&CommitTicket::default()).await?;
+    }
     let error = ServerError::new(ER_CON_COUNT_ERROR, "08004", "Too many connections");
     client.write_all(&error.to_frame_before_handshake()).await?;
     client.shutdown().await
@@ -348,6 +418,8 @@ fn close_delay(revoked_before: u64) -> Duration {
 /// bytes.
 struct LeaseCheckingForwardHooks<'s> {
     service: &'s GateConnectionHandler,
+    /// Set if the proxy expects a ticket before the greeting.
+    tickets: Option<&'s dyn CommitTicketIssuer>,
     /// The signs of life of the client's node, if that is another node.
     peer: Option<&'s PeerActivity>,
     grant: AdmittedSessionKind,

@@ -33,7 +33,7 @@ use crate::session_directory::SessionIdentity;
 
 /// Follows [`HEADER_AUTH_MORE_DATA`] when the server requests full authentication, which needs the
 /// password itself.
-const FULL_AUTH_REQUIRED: u8 = 4;
+pub(crate) const FULL_AUTH_REQUIRED: u8 = 4;
 
 /// Error codes that are specific to one server and do not indicate a wrong password: too many
 /// connections (in total or for this user), `offline_mode`, or the account is locked on this
@@ -83,6 +83,11 @@ impl ClientAccount {
         let requests_key =
             name.is_some_and(|(_, name)| ["libmariadb", "mysqlnd"].contains(&name.as_str()));
         self.has_tls || requests_key
+    }
+
+    /// A client sends its password in clear on a Unix socket, but mysqld sees a TCP connection.
+    pub(crate) fn is_on_socket(&self) -> bool {
+        self.peer.is_none()
     }
 
     /// Returns whether the password is empty or is in the cache.
@@ -148,20 +153,21 @@ impl PendingLogin {
             self.account.proof.scramble = switch.scramble;
             self.account.login.plugin = switch.plugin;
             self.account.proof.response = reply[HEADER_BYTES..].to_vec();
-        } else if self.is_sha2 && self.account.has_tls {
+        } else if self.is_sha2 && (self.account.has_tls || self.account.is_on_socket()) {
             self.password = verified_password(reply, &self.account.proof);
             self.awaits_ok = true;
         }
     }
 
-    /// Requests full authentication from the client to learn its password, if it uses TLS and has
+    /// Requests full authentication from the client to learn its password, if it uses TLS or a socket and has
     /// not sent the password yet.
     pub(crate) async fn request_password(
         &mut self,
         client: &mut BoxIo,
         hooks: &mut impl PumpHooks,
     ) -> Result<()> {
-        if self.is_sha2 && self.account.has_tls && !self.awaits_ok {
+        if self.is_sha2 && (self.account.has_tls || self.account.is_on_socket()) && !self.awaits_ok
+        {
             let request = packet(self.sequence, &[HEADER_AUTH_MORE_DATA, FULL_AUTH_REQUIRED]);
             let reply = prompt_client(client, hooks, &request).await?;
             self.on_client_reply(&request, &reply.ok_or(ErrorKind::UnexpectedEof)?);
@@ -199,6 +205,9 @@ pub(crate) struct AuthRelay<'a, W, O> {
     pub(crate) session: Arc<SessionIdentity>,
     /// Whether the connection is one of those that are reserved for administrators.
     pub(crate) is_reserved: bool,
+    /// Whether no other node supplies passwords. Every client is then asked for an unknown one, so that a client which
+    /// refuses to send it fails at once, and not in a failover.
+    pub(crate) is_standalone: bool,
     /// Whether another server could take the client if this one declines it.
     pub(crate) has_alternatives: bool,
     /// Resolves when the server is known to be lost, which its connection may not reveal.
@@ -231,13 +240,12 @@ impl<W: PumpHooks, O: Future<Output = ()>> AuthRelay<'_, W, O> {
             if self.answer_from_cache(&frame, &mut login).await? {
                 continue;
             }
+            let may_ask = self.is_standalone || login.account.can_send_password();
             let is_known = || login.account.is_password_known(self.passwords);
             match frame[HEADER_BYTES..] {
                 [HEADER_OK, ..] => return self.handle_ok(handshake, login, &frame).await,
                 [HEADER_ERR, ..] => return self.handle_error(login, frame).await,
-                [HEADER_AUTH_MORE_DATA, AUTH_FAST_OK]
-                    if is_sha2 && (!login.account.can_send_password() || is_known()) =>
-                {
+                [HEADER_AUTH_MORE_DATA, AUTH_FAST_OK] if is_sha2 && (!may_ask || is_known()) => {
                     self.send_to_client(&frame).await?;
                     login.sequence = next_sequence(&frame);
                     login.awaits_ok = true;
@@ -253,10 +261,10 @@ impl<W: PumpHooks, O: Future<Output = ()>> AuthRelay<'_, W, O> {
                     let Some(reply) = prompt_client(self.client, self.hooks, &frame).await? else {
                         return Ok(AuthOutcome::Closed(ForwardingStopReason::ClientClosed));
                     };
-                    if is_sha2 && !has_tls && reply[HEADER_BYTES..] == PUBLIC_KEY_REQUEST {
-                        self.read_encrypted_password(&reply, &mut login).await?;
+                    if is_sha2 && !has_tls && self.take_password(&reply, &mut login).await? {
                         if !is_for_proxy {
-                            self.send_encrypted_password(&reply, &login).await?;
+                            let key_request = packet(reply[HEADER_BYTES - 1], &PUBLIC_KEY_REQUEST);
+                            self.send_encrypted_password(&key_request, &login).await?;
                         }
                         continue;
                     }
@@ -335,6 +343,25 @@ impl<W: PumpHooks, O: Future<Output = ()>> AuthRelay<'_, W, O> {
         Ok(AuthOutcome::Closed(ForwardingStopReason::ServerClosed))
     }
 
+    /// Learns the password of a client without TLS. Returns false if `reply` is for mysqld instead.
+    async fn take_password(&mut self, reply: &[u8], login: &mut PendingLogin) -> Result<bool> {
+        if reply[HEADER_BYTES..] == PUBLIC_KEY_REQUEST {
+            return self
+                .read_encrypted_password(reply, login)
+                .await
+                .map(|()| true);
+        }
+        let is_on_socket = self.is_standalone && login.account.is_on_socket();
+        let Some(password) =
+            verified_password(reply, &login.account.proof).filter(|_| is_on_socket)
+        else {
+            return Ok(false);
+        };
+        (login.password, login.sequence, login.awaits_ok) =
+            (Some(password), next_sequence(reply), true);
+        Ok(true)
+    }
+
     /// Sends the proxy's RSA public key to a client that requested the server's, and decrypts the
     /// password in its reply.
     async fn read_encrypted_password(
@@ -406,7 +433,7 @@ impl<W: PumpHooks, O: Future<Output = ()>> AuthRelay<'_, W, O> {
 
 /// Sends a packet to the client and reads its reply. The hooks see the reply with its payload
 /// zeroed, because it may contain the password.
-async fn prompt_client(
+pub(crate) async fn prompt_client(
     client: &mut BoxIo,
     hooks: &mut impl PumpHooks,
     frame: &[u8],

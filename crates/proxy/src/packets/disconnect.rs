@@ -33,7 +33,7 @@ pub(crate) const REPLICA_LOST: &str = "Quorate: the replica for this connection 
      continue.";
 
 /// Rejects a new connection by sending an error in place of the greeting, then closes it.
-pub(crate) async fn reject_connection(client: BoxIo, text: &str) {
+pub async fn reject_connection(client: BoxIo, text: &str) {
     send_and_close(client, &error_packet::instead_of_greeting(text)).await;
 }
 

@@ -28,7 +28,8 @@ impl Proxy {
     /// Logs in once to every healthy replica with each cached account. Repeats when a replica
     /// returns or a new password is cached.
     pub(crate) async fn warm_auth_caches(&self) {
-        if !self.parts.frontend.keeps_sessions {
+        // A standalone proxy cannot check whether a password is still valid.
+        if !self.parts.frontend.keeps_sessions || self.is_standalone() {
             return std::future::pending().await;
         }
         let mut route = self.route.subscribe();

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use quorate_net::{BoxIo, Listener};
+use quorate_net::{BoxIo, IncomingConnections, Listener};
 use tokio::io::AsyncWriteExt;
 
 use crate::accept::accept_loop;
@@ -62,6 +62,23 @@ impl Proxy {
         split.await;
     }
 
+    /// Serves the sessions in which standalone proxies run online schema changes, until the future is dropped.
+    pub async fn run_for_standalone(self: Arc<Self>, incoming: IncomingConnections) {
+        accept_loop(incoming, "proxies", |client| {
+            let (proxy, counted) = (Arc::clone(&self), self.drain.track_connection());
+            async move {
+                // Otherwise mysqld would see the client at 127.0.0.1.
+                if proxy.parts.frontend.enforces_hosts {
+                    proxy
+                        .serve_identified(client, PortKind::ReadWrite, false)
+                        .await;
+                }
+                drop(counted);
+            }
+        })
+        .await;
+    }
+
     /// Accepts clients until a shutdown closes the port, and serves them until the future is
     /// dropped.
     async fn accept(
@@ -94,6 +111,11 @@ impl Proxy {
             let text = format!("Quorate: failed to read the load balancer's PROXY header: {error}");
             return reject_connection(client, &text).await;
         }
+        let may_reserve = port.is_writable() && !self.is_standalone();
+        self.serve_identified(client, port, may_reserve).await;
+    }
+
+    async fn serve_identified(self: Arc<Self>, client: BoxIo, port: PortKind, may_reserve: bool) {
         let found = tokio::select! {
             biased;
             found = port.connect_new_client(&self, client.peer()) => Some(found),
@@ -123,7 +145,7 @@ impl Proxy {
             }
         };
         if self.parts.frontend.keeps_sessions {
-            return serve_session(&self, client, backend, port).await;
+            return serve_session(&self, client, backend, port, may_reserve).await;
         }
         let _opaque = port
             .is_writable()
@@ -151,6 +173,7 @@ impl Proxy {
             mut gate,
             served_by,
             slot: _slot,
+            ..
         } = backend;
         let mut hooks = PassThroughTrafficTracker {
             framing: ProtocolTracker::default(),

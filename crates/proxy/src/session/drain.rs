@@ -17,6 +17,7 @@ use crate::backend::drain::{ConnectionGuard, DrainStage, LOGIN_GRACE, SHUTDOWN_L
 use crate::backend::port_kind::PortKind;
 use crate::backend::proxy::Proxy;
 use crate::backend::route::RoutingState;
+use crate::standalone::process_name;
 
 /// How often a session that has to leave checks whether its transaction has ended. Each new command
 /// triggers the same check, so this only concerns clients that have become idle.
@@ -61,23 +62,31 @@ pub(crate) enum Departure {
 
 /// Returns the message for [`Departure::Idle`].
 pub(crate) fn not_executed_message(node: NodeId) -> String {
+    let name = process_name(node);
     format!(
-        "Quorate: node {node} is shutting down and closed this session between transactions. The \
+        "Quorate: {name} is shutting down and closed this session between transactions. The \
          statement was not executed. Reconnect to continue."
     )
 }
 
 /// Returns the message for [`Departure::RolledBack`].
 pub(crate) fn rolled_back_message(node: NodeId) -> String {
+    let name = process_name(node);
     format!(
-        "Quorate: node {node} is shutting down and could not wait for this session's transaction, \
+        "Quorate: {name} is shutting down and could not wait for this session's transaction, \
          which was rolled back. Reconnect to continue."
     )
 }
 
 /// Returns the message for a client that has not logged in when the ports close.
 pub(crate) fn refusal_message(node: NodeId) -> String {
-    format!("Quorate: node {node} is shutting down. Connect to another node.")
+    let name = process_name(node);
+    let advice = if node == crate::STANDALONE {
+        "Reconnect to try again"
+    } else {
+        "Connect to another node"
+    };
+    format!("Quorate: {name} is shutting down. {advice}.")
 }
 
 /// Decides when a session leaves because a node shuts down.

@@ -29,13 +29,16 @@ use crate::packets::response::error_code;
 use crate::pump::ForwardingStopReason;
 
 /// Relays the client's login, and returns the account with which the session can log in again.
-pub(super) async fn log_in(relay: &mut SessionRelay<'_>) -> Result<ClientAccount, CloseReason> {
+pub(super) async fn log_in(
+    relay: &mut SessionRelay<'_>,
+    may_reserve: bool,
+) -> Result<ClientAccount, CloseReason> {
     let proxy = relay.proxy;
     let session = relay.tracker.identity.clone();
     let id = session.id;
     let mut greeting = first_greeting(relay).await?;
     let is_full = error_code(&greeting[HEADER_BYTES..]) == Some(ER_CON_COUNT_ERROR);
-    let is_reserved = is_full && relay.port.is_writable();
+    let is_reserved = is_full && may_reserve;
     if is_reserved {
         greeting = reserved_greeting(relay).await.unwrap_or(greeting);
     }
@@ -49,7 +52,9 @@ pub(super) async fn log_in(relay: &mut SessionRelay<'_>) -> Result<ClientAccount
     let greeted = login_relay.exchange_greeting(client, server, hooks, greeting, Some(id));
     let greeted = greeted.await.map_err(CloseReason::client_io)?;
     let mut greeted = greeted.map_err(|_| CloseReason::CLIENT_CLOSED)?;
-    greeted.login = with_attribute(greeted.login, SESSION_ID_ATTRIBUTE, &id.to_string());
+    if !proxy.is_standalone() {
+        greeted.login = with_attribute(greeted.login, SESSION_ID_ATTRIBUTE, &id.to_string());
+    }
     let added = greeted.add_capabilities(MIGRATION_CAPABILITIES);
     added.map_err(CloseReason::client_io)?;
     let server_lost = pin!(lost);
@@ -60,6 +65,7 @@ pub(super) async fn log_in(relay: &mut SessionRelay<'_>) -> Result<ClientAccount
         passwords: &proxy.migration.passwords,
         session,
         is_reserved,
+        is_standalone: proxy.is_standalone(),
         has_alternatives: matches!(served_by, BackendPrimaryOrReplica::Replica(_)),
         server_lost,
     };

@@ -151,12 +151,14 @@ impl<'a> Migration<'a> {
             reason = relay.client.wait_for_close() => return Err(reason),
         };
         let (server, accepted) = migrated?;
+        let writer = relay.server.ticketed();
         relay.switch_server(server);
         match response {
             PlannedResponse::Nothing => {}
             PlannedResponse::Ok(sequence) => send_ok(relay, sequence).await?,
             PlannedResponse::FromLog(sequence) => {
-                if let Some(packet) = respond_from_log(relay, sequence, accepted, may_retry).await?
+                if let Some(packet) =
+                    respond_from_log(relay, sequence, accepted, may_retry, writer).await?
                 {
                     *pending = Some(PendingCommand::new(packet, CommandStage::Retry));
                 }

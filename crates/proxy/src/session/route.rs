@@ -99,6 +99,8 @@ pub(super) enum Delivery {
     TableDefinition,
     /// Each transaction in the response is delayed until it is accepted.
     BinlogDump,
+    /// The proxy encrypts the password that the client may send in clear.
+    ChangeUser,
 }
 
 /// The progress of a command on its way to a server.
@@ -275,6 +277,7 @@ fn delivery_by_code(payload: &[u8], state: &RouteState<'_, '_>) -> Option<Delive
     let is_translated = state.session.prepared.needs_translation(payload);
     match payload.first().copied() {
         Some(COM_BINLOG_DUMP | COM_BINLOG_DUMP_GTID) => Some(Delivery::BinlogDump),
+        Some(COM_CHANGE_USER) if state.session.sends_clear_password() => Some(Delivery::ChangeUser),
         Some(COM_STMT_PREPARE) if is_translated => Some(Delivery::RenumberedPrepare),
         // Only the main loop ends a lost transaction, and restores the continuity.
         _ if state.lost_transaction != LostTransaction::None => Some(Delivery::Plain),

@@ -6,6 +6,7 @@
 
 mod change;
 mod checks;
+mod delegated;
 mod exchange;
 mod info;
 mod quick;
@@ -18,6 +19,7 @@ use super::relay::SessionRelay;
 use super::state::statement_id;
 use crate::backend::port_kind::PortKind;
 use crate::backend::proxy::Proxy;
+use crate::login::authenticate::ClientAccount;
 use crate::packets::frames::packet;
 use crate::packets::internal_query::read_payload;
 use crate::packets::protocol::{COM_PING, COM_QUERY};
@@ -58,15 +60,20 @@ impl AlterOutcome {
 /// Runs the schema changes of one session.
 pub(super) struct SchemaChanges<'a> {
     proxy: &'a Proxy,
+    account: &'a ClientAccount,
     /// A change that was requested before the server was lost, and whose result the client is still
     /// waiting for.
     pending: Option<Box<PendingSchemaChange>>,
 }
 
 impl<'a> SchemaChanges<'a> {
-    pub(super) fn new(proxy: &'a Proxy) -> Self {
+    pub(super) fn new(proxy: &'a Proxy, account: &'a ClientAccount) -> Self {
         let pending = None;
-        Self { proxy, pending }
+        Self {
+            proxy,
+            account,
+            pending,
+        }
     }
 
     /// Returns whether the command must be executed again after the migration, to get its result.
@@ -248,6 +255,11 @@ impl<'a> SchemaChanges<'a> {
         let instant = statement.to_instant_sql(&name);
         if let Some(outcome) = try_statement(relay, &instant, &NOT_INSTANT_ERRORS).await? {
             return Ok(outcome);
+        }
+        if self.proxy.is_standalone() {
+            return delegated::alter(relay, self.account, settings, text)
+                .await
+                .map(AlterOutcome::Response);
         }
         change.mark_authorized();
         self.finish_change(relay, change, command).await

@@ -20,6 +20,7 @@ use crate::packets::frames::{HEADER_BYTES, packet, query, read_frame, write};
 use crate::packets::internal_query::{TextRow, query_row, read_row, send_command};
 use crate::packets::protocol::{CLIENT_QUERY_ATTRIBUTES, HEADER_ERR, HEADER_OK};
 use crate::session_directory::ConnectionListing;
+use crate::{CommitTicket, TicketedConnection};
 
 /// Name of the connection attribute that holds the connection id which the proxy gave the client.
 /// It is visible in `performance_schema.session_connect_attrs`.
@@ -67,6 +68,7 @@ pub(super) struct BackendSession {
     pub(super) connected_at: Instant,
     /// The server's connection id, by which the session's transactions are found in the Raft log.
     pub(super) connection_id: u32,
+    ticket: Option<CommitTicket>,
     listing: Option<ConnectionListing>,
     /// Set after the login, which has its own timeout.
     route: Option<watch::Receiver<RoutingState>>,
@@ -83,6 +85,7 @@ impl BackendSession {
             _read_slot: backend.slot,
             connected_at: Instant::now(),
             connection_id: 0,
+            ticket: backend.ticket,
             listing: None,
             route: None,
             capabilities: 0,
@@ -106,6 +109,17 @@ impl BackendSession {
     pub(super) fn abandon(&mut self) {
         let (closed, _) = tokio::io::duplex(1);
         self.io = BoxIo::new(closed);
+    }
+
+    pub(super) fn ticketed(&self) -> Option<TicketedConnection> {
+        let BackendPrimaryOrReplica::Primary(epoch) = self.served_by else {
+            return None;
+        };
+        Some(TicketedConnection {
+            epoch,
+            connection_id: self.connection_id,
+            ticket: self.ticket?,
+        })
     }
 
     fn loss(&self) -> ServerLoss {

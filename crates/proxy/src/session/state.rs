@@ -209,6 +209,10 @@ impl SessionState {
         })
     }
 
+    pub(crate) fn sends_clear_password(&self) -> bool {
+        self.login.sends_clear_password
+    }
+
     /// Returns whether a command is a `COM_CHANGE_USER` that authenticates with the first server's
     /// scramble, which the current server would reject.
     pub(super) fn uses_old_scramble(&self, payload: &[u8]) -> bool {

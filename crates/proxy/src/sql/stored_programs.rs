@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use crate::sql::names::{SqlObjectNameSet, defined_names, is_unambiguous, unquoted_name};
 use crate::sql::{SqlDialect, SqlToken, SqlTokenizer};
+use quorate_wire::v1::ProxyPrograms;
 
 /// The names of a server's stored programs and views, without schemas, grouped by their possible
 /// effects on a session.
@@ -59,7 +60,8 @@ impl StoredPrograms {
         }
     }
 
-    pub(crate) fn is_unlisted(&self) -> bool {
+    #[must_use]
+    pub fn is_unlisted(&self) -> bool {
         self.is_unlisted
     }
 
@@ -142,6 +144,49 @@ impl StoredPrograms {
         }
         let name = name.and_then(unquoted_name);
         name.is_some_and(|name| self.tracked_procedures.contains(&name.to_ascii_lowercase()))
+    }
+}
+
+impl From<&StoredPrograms> for ProxyPrograms {
+    fn from(programs: &StoredPrograms) -> Self {
+        let list = |names: &SqlObjectNameSet| names.to_list().into_iter().map(Into::into).collect();
+        Self {
+            is_unlisted: programs.is_unlisted,
+            untracked: list(&programs.untracked),
+            tracked_procedures: programs
+                .tracked_procedures
+                .iter()
+                .cloned()
+                .map(Into::into)
+                .collect(),
+            knows_implicitly_run: programs.implicitly_run.is_some(),
+            implicitly_run: programs
+                .implicitly_run
+                .as_ref()
+                .map(list)
+                .unwrap_or_default(),
+            insert_id_readers: list(&programs.insert_id_readers),
+            connection_id_readers: list(&programs.connection_id_readers),
+        }
+    }
+}
+
+impl From<ProxyPrograms> for StoredPrograms {
+    fn from(programs: ProxyPrograms) -> Self {
+        Self {
+            is_unlisted: programs.is_unlisted,
+            untracked: programs.untracked.iter().collect(),
+            tracked_procedures: programs
+                .tracked_procedures
+                .into_iter()
+                .map(Into::into)
+                .collect(),
+            implicitly_run: programs
+                .knows_implicitly_run
+                .then(|| programs.implicitly_run.iter().collect()),
+            insert_id_readers: programs.insert_id_readers.iter().collect(),
+            connection_id_readers: programs.connection_id_readers.iter().collect(),
+        }
     }
 }
 
@@ -237,5 +282,19 @@ mod tests {
         );
         catalog.add_pending_ddl(b"CREATE TRIGGER t BEFORE INSERT ON plain FOR EACH ROW SET @a = 1");
         assert!(!catalog.none_run_by(b"INSERT INTO plain VALUES (1)", SqlDialect::DEFAULT));
+    }
+
+    #[test]
+    fn programs_reach_a_standalone_proxy_unchanged() {
+        let names = |name: &str| [name.to_owned(), "ü".to_owned()];
+        let listed = StoredPrograms::new(names("a"), names("b"), names("c"))
+            .with_insert_id_readers(names("d"))
+            .with_connection_id_readers(names("e"));
+        for programs in [listed, StoredPrograms::unlisted()] {
+            assert_eq!(
+                StoredPrograms::from(ProxyPrograms::from(&programs)),
+                programs
+            );
+        }
     }
 }

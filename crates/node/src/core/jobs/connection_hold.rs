@@ -15,9 +15,6 @@ use crate::core::context::NodeContext;
 /// A node that does not respond to a hold request within this time is partitioned, or too slow to
 /// matter. The gate pauses its connections anyway.
 const HOLD_REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
-/// The upper limit for a hold, whatever duration another node requests.
-const MAX_HOLD: Duration = Duration::from_secs(30);
-
 /// The longest that a leadership transfer and a promotion take when nothing goes wrong.
 const EXPECTED_PROMOTION_TIME: Duration = Duration::from_secs(3);
 
@@ -181,26 +178,4 @@ fn pause_writes(proxy: &ProxyHandle, epoch: Epoch, max_hold: Duration, is_shutdo
 
 fn millis(duration: Duration) -> u32 {
     duration.as_millis().try_into().unwrap_or(u32::MAX)
-}
-
-/// Executes a hold request from another node. Returns whether this node's sessions are idle, if the
-/// request asks for that.
-pub(crate) async fn handle_hold_request(
-    proxy: &ProxyHandle,
-    epoch: Epoch,
-    request: HoldRequest,
-) -> Option<bool> {
-    match Duration::from_millis(request.longest_ms.into()) {
-        Duration::ZERO => proxy.resume_writes(epoch),
-        max_hold => pause_writes(proxy, epoch, max_hold.min(MAX_HOLD), request.is_shutdown),
-    }
-    let idle_wait = Duration::from_millis(request.quiet_ms.into()).min(MAX_HOLD);
-    match idle_wait.is_zero() {
-        true => None,
-        false => {
-            proxy
-                .wait_until_idle(idle_wait, request.leaves_long_out)
-                .await
-        }
-    }
 }

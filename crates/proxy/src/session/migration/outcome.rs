@@ -6,6 +6,7 @@ use quorate_types::Gtid;
 use super::rebuilt_response::{OkPacketFields, rebuild_response};
 use super::retry::retryable_command;
 use crate::LoggedCommit;
+use crate::TicketedConnection;
 use crate::packets::error_packet::{self, RollbackCause};
 use crate::packets::frames::packet;
 use crate::packets::framing::ErrorPacketPlacement;
@@ -101,6 +102,7 @@ pub(super) async fn respond_from_log(
     sequence: u8,
     accepted: Option<Vec<LoggedCommit>>,
     may_retry: bool,
+    writer: Option<TicketedConnection>,
 ) -> Result<Option<Vec<u8>>, CloseReason> {
     let state = relay.state_mut();
     let gtids = accepted.and_then(|accepted| commits_of_command(state, &accepted));
@@ -127,7 +129,7 @@ pub(super) async fn respond_from_log(
         [earlier @ .., last] => {
             state.status.clear_transaction();
             let status = state.status.flags_after_rollback();
-            let rebuilt = rebuild_response(relay, &gtids, was_open).await;
+            let rebuilt = rebuild_response(relay, &gtids, was_open, writer).await;
             let Some(OkPacketFields { rows, id }) = rebuilt else {
                 // DDL commits the open transaction before it starts.
                 let may_be_implicit = was_open

@@ -7,6 +7,7 @@ use quorate_binlog::{TableAffectedRows, TransactionChangeSummary};
 use quorate_types::Gtid;
 use tokio::time::timeout;
 
+use crate::TicketedConnection;
 use crate::packets::frames::LOGIN_STEP_TIMEOUT;
 use crate::session::auto_increment::{AutoIncrementInfo, insert_id, set_insert_id};
 use crate::session::relay::SessionRelay;
@@ -29,6 +30,7 @@ pub(super) async fn rebuild_response(
     relay: &mut SessionRelay<'_>,
     accepted: &[Gtid],
     was_open: bool,
+    writer: Option<TicketedConnection>,
 ) -> Option<OkPacketFields> {
     let (state, server) = (&relay.tracker.state, &mut relay.server);
     if !state.command.is_reproducible() || state.command.info().sets_insert_id {
@@ -37,7 +39,9 @@ pub(super) async fn rebuild_response(
     let statement = state.last_statement()?;
     let (last, before) = accepted.split_last()?;
     let outcomes = &relay.proxy.parts.outcomes;
-    let effects = outcomes.effects(*last, relay.tracker.sent_after).await?;
+    let effects = outcomes
+        .effects(*last, relay.tracker.sent_after, writer)
+        .await?;
     if let AutocommitStatement::Ddl(rows) = statement {
         let is_match = effects.is_ddl && before.len() <= usize::from(was_open);
         return is_match.then_some(OkPacketFields { rows, id: 0 });

@@ -14,6 +14,7 @@ use crate::backend::port_kind::RECONNECT_DELAY;
 use crate::packets::response::error_code;
 use crate::session::error::Interrupt;
 use crate::session::relay::SessionRelay;
+use crate::session::server::BackendSession;
 use crate::{OnlineAlterStep, OnlineAlterStepResult, OnlineSchemaChanges};
 
 /// How long to retry while no primary responds. A new primary remembers the result of a change for
@@ -92,15 +93,7 @@ impl PendingSchemaChange {
         };
         let run_wait_query = async {
             while !is_done.load(Ordering::Relaxed) {
-                let was_killed = match server.query_row(WAIT_QUERY).await? {
-                    Ok(row) => row == [Some(b"1".to_vec())],
-                    Err(error) if error_code(&error) == Some(ServerError::INTERRUPTED) => true,
-                    // The account may have exceeded its query limit.
-                    Err(_) => {
-                        sleep(WAIT_RETRY_DELAY).await;
-                        false
-                    }
-                };
+                let was_killed = wait_for_kill(server).await?;
                 is_killed.fetch_or(was_killed, Ordering::Relaxed);
             }
             io::Result::Ok(())
@@ -222,6 +215,20 @@ impl PendingSchemaChange {
             ),
         }
     }
+}
+
+/// Runs the wait query once, and returns whether it was killed.
+pub(super) async fn wait_for_kill(server: &mut BackendSession) -> io::Result<bool> {
+    let was_killed = match server.query_row(WAIT_QUERY).await? {
+        Ok(row) => row == [Some(b"1".to_vec())],
+        Err(error) if error_code(&error) == Some(ServerError::INTERRUPTED) => true,
+        // The account may have exceeded its query limit.
+        Err(_) => {
+            sleep(WAIT_RETRY_DELAY).await;
+            false
+        }
+    };
+    Ok(was_killed)
 }
 
 fn interrupted() -> OnlineAlterStepResult {

@@ -29,6 +29,7 @@ pub(super) struct LoginParams {
     user: Vec<u8>,
     collation: u8,
     has_database: bool,
+    pub(super) sends_clear_password: bool,
     scramble: FirstScramble,
 }
 
@@ -39,6 +40,7 @@ impl LoginParams {
         Self {
             user: login.user.clone().into_bytes(),
             collation: login.collation,
+            sends_clear_password: account.is_on_socket() && !account.has_tls,
             has_database: login.database.as_ref().is_some_and(|name| !name.is_empty()),
             scramble: match account.proof.response.len() {
                 SHA1_BYTES => FirstScramble::Reused,
