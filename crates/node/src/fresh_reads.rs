@@ -328,16 +328,19 @@ impl Reads for ReplicaCatchUpWaitService {
     }
 
     async fn local_names(&self, request: Request<LocalNamesRequest>) -> RpcResult<LocalNamesReply> {
-        let known = require_node_caller(request)?.version;
-        let names = self.context.serving.views.names(known);
-        let (version, names) =
-            names.ok_or_else(|| Status::unavailable(FreshReadError::ViewsNotLoaded.to_string()))?;
-        let is_known = names.is_none();
-        let names = names.map(|names| names.to_list()).unwrap_or_default();
-        Ok(Response::new(LocalNamesReply {
-            version,
-            is_known,
-            names: names.into_iter().map(Into::into).collect(),
-        }))
+        local_names(&self.context, require_node_caller(request)?.version)
     }
+}
+
+pub(crate) fn local_names(context: &NodeContext, known: u64) -> RpcResult<LocalNamesReply> {
+    let names = context.serving.views.names(known);
+    let (version, names) =
+        names.ok_or_else(|| Status::unavailable(FreshReadError::ViewsNotLoaded.to_string()))?;
+    let is_known = names.is_none();
+    let names = names.map(|names| names.to_list()).unwrap_or_default();
+    Ok(Response::new(LocalNamesReply {
+        version,
+        is_known,
+        names: names.into_iter().map(Into::into).collect(),
+    }))
 }

@@ -30,6 +30,7 @@ mod password_cache;
 mod peer_silence;
 mod ports;
 mod proposal_analysis;
+mod proxies;
 mod rpc;
 mod settings;
 mod shutdown;

@@ -75,6 +75,7 @@ pub struct Node {
     pid_file: PathBuf,
     id: NodeId,
     tls: Option<ClusterTls>,
+    proxy_ca: Option<std::path::PathBuf>,
     port_tls: Option<ApplicationPortTls>,
 }
 
@@ -100,6 +101,11 @@ impl Node {
             pid_file,
             id: context.node(),
             tls: context.tls.clone(),
+            proxy_ca: context
+                .config
+                .tls
+                .as_ref()
+                .and_then(|files| files.proxy_ca.clone()),
             port_tls: context.reception.tls.clone(),
         }
     }
@@ -210,6 +216,10 @@ impl Node {
     /// Fails if a file is unusable, or if other nodes would reject it. The error names each such
     /// file.
     pub fn reload_certificates(&self) -> Result<bool, TlsError> {
+        if let Some((tls, proxy_ca)) = self.tls.as_ref().zip(self.proxy_ca.as_ref()) {
+            // Otherwise the cluster's ports could come to trust the proxies' keys.
+            tls.for_proxies(proxy_ca)?;
+        }
         let reload = |tls: &ClusterTls| tls.reload(self.id);
         self.tls.as_ref().map(reload).transpose()?;
         let port_tls = self.port_tls.as_ref();

@@ -32,8 +32,7 @@ use zeroize::Zeroizing;
 use crate::core::context::NodeContext;
 use crate::rpc::{RpcResult, require_node_caller, unavailable};
 pub(crate) use check::MysqlPasswordVerifier;
-pub(crate) use local_accounts::LocalAccountLookup;
-use local_accounts::LookupTiming;
+pub(crate) use local_accounts::{LocalAccountLookup, LookupTiming};
 
 const SYNC_INTERVAL: Duration = Duration::from_secs(3);
 /// Timeout for a password request to another node. It is longer than the time that the node's

@@ -30,6 +30,7 @@ use crate::outcome::{accepted_by_connection, effects_of, is_epoch_over};
 use crate::password_cache::{self, LocalAccountLookup, MysqlPasswordVerifier};
 use crate::peer_silence::peer_silence_timeout;
 use crate::ports::account_list::MysqldAccountLister;
+use crate::proxies::{self, ProxyListener, ProxyRequestHandlers};
 use crate::tasks::BackgroundTasks;
 
 const READER_POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -207,6 +208,7 @@ pub(crate) struct ApplicationListeners {
     pub(crate) read_write: Listener,
     pub(crate) read_only: Listener,
     pub(crate) split: Option<Listener>,
+    pub(crate) proxies: Option<ProxyListener>,
 }
 
 /// The node's components that the proxy calls.
@@ -227,6 +229,15 @@ pub(crate) fn start_proxy<N: Net>(
 ) -> ProxyHandle {
     let config = &context.config;
     let accounts = Arc::new(MysqlPasswordVerifier::new(context, services.accounts));
+    let handlers = ProxyRequestHandlers {
+        accounts: services.accounts.clone(),
+        verifier: accounts.clone(),
+        outcomes: Arc::new(RaftCommitOutcomeLookup {
+            raft: context.raft.clone(),
+            applied: context.raft.applied(),
+        }),
+        table_changes: services.table_changes.clone(),
+    };
     let (proxy, handle) = Proxy::new(ProxyDependencies {
         net: Arc::new(net.clone()),
         role: Arc::new(context.serving.clone()),
@@ -244,10 +255,7 @@ pub(crate) fn start_proxy<N: Net>(
             read_only_falls_back: config.read_only.fall_back_to_primary,
             requires_rollback: config.applications.require_rollback,
         },
-        outcomes: Arc::new(RaftCommitOutcomeLookup {
-            raft: context.raft.clone(),
-            applied: context.raft.applied(),
-        }),
+        outcomes: handlers.outcomes.clone(),
         accounts: accounts.clone(),
         peer_contacts: services.peer_contacts,
         table_changes: services.table_changes,
@@ -258,6 +266,16 @@ pub(crate) fn start_proxy<N: Net>(
         FeatureState::of(context).unreachable_gate.clone(),
     );
     tasks.spawn(async move { prober.watch_primary_gate(&problem).await });
+    if let Some(listener) = ports.proxies {
+        proxies::start(
+            context,
+            listener,
+            services.own_gate,
+            &proxy,
+            handlers,
+            tasks,
+        );
+    }
     if let Some(split) = ports.split {
         tasks.spawn_on(&context.runtimes.sessions, proxy.clone().run_split(split));
     }

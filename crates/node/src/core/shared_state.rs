@@ -8,6 +8,7 @@ pub(crate) mod applier_barrier;
 pub(crate) mod data_disk;
 pub(crate) mod feed_pause;
 pub(crate) mod pending_checks;
+pub(crate) mod proxy_holds;
 pub(crate) mod scheduled_events;
 pub(crate) mod status_refresh;
 pub(crate) mod stored_programs;
@@ -26,6 +27,7 @@ use self::applier_barrier::PendingApplierSettingsChange;
 use self::data_disk::DataDiskState;
 use self::feed_pause::FeedPauses;
 use self::pending_checks::PendingConsistencyChecks;
+use self::proxy_holds::ProxyHolds;
 use self::scheduled_events::EventRecord;
 use self::status_refresh::StatusRefreshSignal;
 use self::unlogged_writes::UnloggedWriteReport;
@@ -81,6 +83,7 @@ pub(crate) struct NodeStatusChannels {
     pub(crate) commit_lock: watch::Sender<Option<String>>,
     pub(crate) warnings: RaisedWarnings,
     pub(crate) data_disk: DataDiskState,
+    pub(crate) proxy_holds: ProxyHolds,
     pub(crate) service: watch::Sender<ServiceHealth>,
     /// The status message, if the secrets file does not match the cluster's passwords.
     pub(crate) outdated_secrets: watch::Sender<Option<String>>,
@@ -134,6 +137,7 @@ impl NodeStatusChannels {
             commit_lock: watch::Sender::default(),
             warnings: RaisedWarnings::default(),
             data_disk: DataDiskState::default(),
+            proxy_holds: ProxyHolds::default(),
             service: watch::Sender::default(),
             outdated_secrets: watch::Sender::default(),
             applier_restarted_at: watch::Sender::default(),

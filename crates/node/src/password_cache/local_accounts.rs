@@ -18,7 +18,7 @@ const RECENT_RESULTS_MAX: usize = 256;
 
 /// Whether a lookup first waits for an account change that is in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum LookupTiming {
+pub(crate) enum LookupTiming {
     /// The proxy is about to log in, so the result must include such a change.
     BeforeLogin,
     /// The client's login has already waited for the changes that concern it.
@@ -58,7 +58,7 @@ impl LocalAccountLookup {
 
     /// Returns the account as of some time after the call. Concurrent callers with the same user
     /// name share a query that began after their calls, whatever their client's address and node.
-    pub(super) async fn find(
+    pub(crate) async fn find(
         &self,
         user: &str,
         host: ClientHost,

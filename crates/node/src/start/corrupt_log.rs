@@ -49,6 +49,7 @@ pub async fn wait_for_primary_elsewhere<N: Net>(
     let mut listeners = bind(net, &NodeRuntimes::current(), config, 0).await?;
     // Clients must fail at once, and try another node.
     let applications = &mut listeners.applications;
+    applications.proxies = None;
     let ports = [
         &mut applications.read_write,
         &mut applications.read_only,

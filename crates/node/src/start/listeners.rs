@@ -18,6 +18,7 @@ use crate::core::peers::handshakes::load_tls;
 use crate::core::runtimes::{NodeRuntimes, on_runtime};
 use crate::core::start::error::StartError;
 use crate::ports::ApplicationListeners;
+use crate::proxies::{ProxyListener, load_proxy_tls};
 
 /// The bounds of each listener's limit on pending connections.
 const PENDING_MIN: usize = 16;
@@ -53,7 +54,15 @@ impl Listeners {
         let split = self.applications.split.as_mut();
         // The gate closes without an error packet, because its clients are the proxies of other
         // nodes, which retry.
-        let gate = (&mut self.gate, Bytes::new());
+        let proxies = self
+            .applications
+            .proxies
+            .as_mut()
+            .map(|port| &mut port.socket);
+        let gates = proxies
+            .into_iter()
+            .chain([&mut self.gate])
+            .map(|port| (port, Bytes::new()));
         let ports = [
             &mut self.applications.read_write,
             &mut self.applications.read_only,
@@ -61,7 +70,7 @@ impl Listeners {
         let ports = ports.into_iter().chain(split);
         for (port, rejection) in ports
             .map(|port| (port, too_many_connections()))
-            .chain([gate])
+            .chain(gates)
         {
             let incoming = std::mem::replace(&mut port.incoming, Box::pin(stream::empty()));
             port.incoming = limiter.clone().limit(incoming, max_sessions, rejection);
@@ -75,11 +84,19 @@ impl Listeners {
         let max = (max_sessions / SESSIONS_PER_PENDING).clamp(PENDING_MIN, PENDING_MAX);
         // After a failover, a proxy opens all its connections to the gate at once. They count as
         // sessions, so this limit only keeps most of those available.
-        let gate = (&mut self.gate, (max_sessions / 4).max(PENDING_MIN));
+        let proxies = self
+            .applications
+            .proxies
+            .as_mut()
+            .map(|port| &mut port.socket);
+        let gates = proxies
+            .into_iter()
+            .chain([&mut self.gate])
+            .map(|port| (port, (max_sessions / 4).max(PENDING_MIN)));
         let others = [&mut self.http, &mut self.grpc, &mut self.feed].into_iter();
         let health = self.health.as_mut().map(|health| &mut health.socket);
         let others = others.chain(&mut self.local_feed).chain(health);
-        for (port, max) in others.map(|port| (port, max)).chain([gate]) {
+        for (port, max) in others.map(|port| (port, max)).chain(gates) {
             let incoming = std::mem::replace(&mut port.incoming, Box::pin(stream::empty()));
             port.incoming = limit_pending(incoming, max);
         }
@@ -128,6 +145,7 @@ pub(crate) fn check_listener_security(config: &Config) -> Result<Option<ClusterT
         ("gate", &listen.gate),
     ];
     require_tls_or_loopback(&internal, tls.as_ref())?;
+    load_proxy_tls(config, tls.as_ref())?;
     Ok(tls)
 }
 
@@ -158,6 +176,13 @@ pub(crate) async fn bind<N: Net>(
         applications: ApplicationListeners {
             read_write: bind_for_sessions("read_write", &listen.read_write).await?,
             read_only: bind_for_sessions("read_only", &listen.read_only).await?,
+            proxies: match &listen.proxies {
+                Some(address) => Some(ProxyListener {
+                    socket: bind_for_sessions("proxies", address).await?,
+                    tls: load_proxy_tls(config, load_tls(config)?.as_ref())?,
+                }),
+                None => None,
+            },
             split: match &listen.read_write_split {
                 Some(split) => Some(bind_for_sessions("read_write_split", split).await?),
                 None => None,

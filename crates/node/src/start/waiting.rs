@@ -348,6 +348,7 @@ mod tests {
     async fn listeners() -> Listeners {
         Listeners {
             applications: ApplicationListeners {
+                proxies: None,
                 read_write: listener().await,
                 read_only: listener().await,
                 split: None,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_proxy::{DrainStage, GateHandle, ProxyHandle, RoleWatch};
+use quorate_proxy::{DrainStage, GateHandle, ProxyHandle, RoleWatch, STANDALONE};
 use quorate_types::{Epoch, NodeId};
 use quorate_wire::v1::HoldRequest;
 use tokio::time::timeout;
@@ -99,21 +99,27 @@ impl ClientConnectionPauser {
         let local_node = self.context.node();
         let peers = self.context.address_book.nodes();
         let peers = peers.into_iter().filter(|peer| !skipped.contains(peer));
+        let request = HoldRequest {
+            epoch: Some(epoch.into()),
+            longest_ms: millis(self.max_hold()),
+            quiet_ms: millis(wait),
+            leaves_long_out: is_last,
+            is_shutdown: self.context.serving.is_stopping(),
+        };
+        let proxies = self
+            .context
+            .shared
+            .proxy_holds
+            .send(request, wait + RESPONSE_GRACE);
         let peers = join_all(peers.map(|peer| async move {
-            let request = HoldRequest {
-                epoch: Some(epoch.into()),
-                longest_ms: millis(self.max_hold()),
-                quiet_ms: millis(wait),
-                leaves_long_out: is_last,
-                is_shutdown: self.context.serving.is_stopping(),
-            };
             let response = self.send_hold_request(peer, request);
             let response = timeout(wait + RESPONSE_GRACE, response).await;
             (peer, response.ok().flatten())
         }));
         let local_result = async { (local_node, self.proxy.wait_until_idle(wait, is_last).await) };
-        let (mut answers, local_result) = tokio::join!(peers, local_result);
-        answers.push(local_result);
+        let (mut answers, local_result, are_proxies_idle) =
+            tokio::join!(peers, local_result, proxies);
+        answers.extend([local_result, (STANDALONE, Some(are_proxies_idle))]);
         tracing::debug!(
             ?answers,
             "checked on each node whether client sessions are idle"
@@ -131,11 +137,17 @@ impl ClientConnectionPauser {
         if !opaque_nodes.contains(&self.context.node()) {
             self.proxy.resume_writes(epoch);
         }
+        let request = HoldRequest {
+            epoch: Some(epoch.into()),
+            ..HoldRequest::default()
+        };
+        drop(
+            self.context
+                .shared
+                .proxy_holds
+                .send(request, RESPONSE_GRACE),
+        );
         for peer in self.context.address_book.nodes().difference(opaque_nodes) {
-            let request = HoldRequest {
-                epoch: Some(epoch.into()),
-                ..HoldRequest::default()
-            };
             drop(self.send_hold_request(*peer, request));
         }
     }
