@@ -29,6 +29,7 @@ const LAYERS: &[(&str, u8)] = &[
     ("node", 6),
     ("backup", 6),
     ("migration", 6),
+    ("standalone-proxy", 6),
     ("quorate", 7),
     ("simulation", 8),
     ("tests", 8),

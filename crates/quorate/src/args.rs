@@ -29,6 +29,7 @@ use crate::mysqld::MysqldArgs;
 use crate::node::NodeArgs;
 use crate::outcome::CommitStatusLookupArgs;
 use crate::passwords::PasswordsCommand;
+use crate::proxy::ProxyArgs;
 use crate::put_back::PutBackArgs;
 use crate::recover::RecoverArgs;
 use crate::restart::RestartArgs;
@@ -74,6 +75,7 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Settings(SettingsCommand),
     AddNode(AddNodeArgs),
+    Proxy(ProxyArgs),
     Alter(AlterArgs),
     /// Replicate between a cluster and an external MySQL server or cluster, and switch writes
     /// between them.

@@ -30,6 +30,7 @@ mod mysqld;
 mod node;
 mod outcome;
 mod passwords;
+mod proxy;
 mod put_back;
 mod recover;
 mod restart;
@@ -126,6 +127,7 @@ fn execute(command: Command) -> anyhow::Result<()> {
         Command::Restart(args) => block_on(restart::run(&args)),
         Command::Settings(args) => block_on(settings::run(&args)),
         Command::AddNode(args) => block_on(init::add_node::run(&args)),
+        Command::Proxy(args) => proxy::run(&args),
         Command::Alter(args) => block_on(alter::run(&args)),
         Command::Follow(command) => block_on(follow::run(command)),
         Command::Recover(args) => block_on(recover::run(&args)),

@@ -33,7 +33,9 @@ pub trait GateAddressResolver: Send + Sync + 'static {
 pub(crate) enum GateConnectError {
     #[error("the gate address of node {0} is unknown")]
     NoAddress(NodeId),
-    #[error("node {0} accepts no proxies: upgrade it, and set listen.proxies")]
+    #[error(
+        "node {0} has never responded to this proxy: check its listen.proxies, the firewall, and that it is newer than 0.3.0"
+    )]
     NoProxyPort(NodeId),
     #[error("failed to connect to node {node} at {endpoint}: {source}")]
     Connect {

@@ -74,6 +74,8 @@ pub(super) const EXAMPLES: &[(&str, &str, &str)] = &[
         "quorate put-back before --table shop.customers --user app --yes"),
     ("put-back", "Undo an UPDATE",
         "quorate put-back before --table shop.items --revert price --only-if price=0 --user app --yes"),
+    ("proxy", "Run a proxy with the generated files",
+        "quorate proxy --config proxy-web/proxy.toml"),
     ("switchover", "Make the replica with the least lag the primary",
         "quorate switchover"),
     ("switchover", "Make node 2 the primary",

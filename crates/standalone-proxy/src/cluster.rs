@@ -1,0 +1,155 @@
+//! The proxy's connections to the nodes, and the state that it has received on them.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use quorate_net::{ClusterTls, Endpoint};
+use quorate_proxy::{ProxyHandle, StoredPrograms, StreamConnector};
+use quorate_types::{ClusterView, NodeId, Role};
+use quorate_wire::v1::proxies_client::ProxiesClient;
+use quorate_wire::v1::proxy_view;
+use tokio::sync::watch;
+use tonic::transport::Channel;
+use tonic::{Response, Status};
+
+use crate::reports::NodeReports;
+
+/// Longer than any wait on a node.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(12);
+
+pub(crate) type NodeClient = ProxiesClient<Channel>;
+
+pub(crate) struct RemoteCluster {
+    pub(crate) net: Arc<dyn StreamConnector>,
+    pub(crate) tls: Option<ClusterTls>,
+    pub(crate) reports: watch::Sender<NodeReports>,
+    /// The address at which each node last responded, and the connection for requests to it.
+    pub(crate) links: watch::Sender<BTreeMap<NodeId, (Endpoint, NodeClient)>>,
+    /// The addresses that the members have reported.
+    pub(crate) members: watch::Sender<BTreeMap<NodeId, Option<Endpoint>>>,
+    pub(crate) view: watch::Sender<Arc<ClusterView>>,
+    pub(crate) programs: watch::Sender<Arc<StoredPrograms>>,
+    /// Set once the ports serve clients.
+    pub(crate) ports: OnceLock<ProxyHandle>,
+}
+
+fn set_if_changed<T: PartialEq>(sender: &watch::Sender<T>, value: T) {
+    sender.send_if_modified(|current| std::mem::replace(current, value) != *current);
+}
+
+impl RemoteCluster {
+    pub(crate) fn new(net: Arc<dyn StreamConnector>, tls: Option<ClusterTls>) -> Self {
+        Self {
+            net,
+            tls,
+            reports: watch::Sender::default(),
+            links: watch::Sender::default(),
+            members: watch::Sender::default(),
+            view: watch::Sender::default(),
+            programs: watch::Sender::new(Arc::new(StoredPrograms::unlisted())),
+            ports: OnceLock::new(),
+        }
+    }
+
+    /// Changes the reports, and publishes all that follows from them under the same lock.
+    pub(crate) fn update(&self, change: impl FnOnce(&mut NodeReports)) {
+        self.reports.send_modify(|reports| {
+            change(reports);
+            let ranked = reports.ranked();
+            let listed = ranked.iter().find(|report| !report.programs.is_unlisted());
+            set_if_changed(
+                &self.programs,
+                listed.or(ranked.first()).map_or_else(
+                    || Arc::new(StoredPrograms::unlisted()),
+                    |report| report.programs.clone(),
+                ),
+            );
+            if let Some(best) = ranked.first().filter(|best| best.view.has_leader_contact) {
+                let known = self.members.borrow().clone();
+                let is_usable = |address: &Endpoint| {
+                    address.is_advertisable() && (self.tls.is_some() || address.is_local())
+                };
+                let members = best.view.nodes.iter().map(|node| {
+                    let id = NodeId(node.id);
+                    (
+                        id,
+                        node.address
+                            .parse()
+                            .ok()
+                            .filter(is_usable)
+                            .or_else(|| known.get(&id)?.clone()),
+                    )
+                });
+                set_if_changed(&self.members, members.collect());
+            }
+            set_if_changed(&self.view, Arc::new(reports.view()));
+        });
+    }
+
+    /// Sends a request to `node`. Fails as soon as that node's stream does.
+    pub(crate) async fn call<T, F>(
+        &self,
+        node: NodeId,
+        request: impl FnOnce(NodeClient) -> F,
+    ) -> Result<T, Status>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
+        let unreachable = || Status::unavailable("the proxy cannot reach this node");
+        let client = self
+            .links
+            .borrow()
+            .get(&node)
+            .ok_or_else(unreachable)?
+            .1
+            .clone();
+        let mut reports = self.reports.subscribe();
+        tokio::select! {
+            biased;
+            _ = reports.wait_for(|reports| !reports.is_connected(node)) => Err(unreachable()),
+            () = tokio::time::sleep(REQUEST_TIMEOUT) => Err(Status::deadline_exceeded("the request timed out")),
+            reply = request(client) => reply.map(Response::into_inner),
+        }
+    }
+
+    pub(crate) fn settings(&self) -> proxy_view::Settings {
+        self.reports
+            .borrow()
+            .newest
+            .as_ref()
+            .and_then(|view| view.settings)
+            .unwrap_or_default()
+    }
+
+    /// Returns the connected nodes, with the primary first if it is among them.
+    pub(crate) fn connected_nodes(&self) -> Vec<NodeId> {
+        self.reports
+            .borrow()
+            .ranked()
+            .iter()
+            .map(|report| NodeId(report.view.node))
+            .collect()
+    }
+
+    /// Returns the reason why this proxy cannot serve writes now, if there is one.
+    pub(crate) fn problem(&self) -> Option<String> {
+        let view = self.view.borrow().clone();
+        if view
+            .primary
+            .and_then(|id| view.nodes.get(&id))
+            .is_some_and(|node| node.role == Role::Primary)
+        {
+            return None;
+        }
+        let mut text = "the proxy cannot reach the primary".to_owned();
+        text.extend(
+            self.reports
+                .borrow()
+                .problems
+                .iter()
+                .map(|(id, problem)| format!("; node {id}: {problem}")),
+        );
+        Some(text)
+    }
+}

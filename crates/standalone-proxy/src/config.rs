@@ -1,0 +1,118 @@
+//! The config file of a standalone proxy. All other settings come from the cluster.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use quorate_net::Endpoint;
+use quorate_types::NodeId;
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer};
+
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ProxyConfig {
+    /// The cluster's CA. Without it, the nodes are reached without TLS, and only on loopback.
+    pub ca: Option<PathBuf>,
+    /// The certificate that the proxy presents to the nodes and to its clients.
+    pub cert: PathBuf,
+    pub key: PathBuf,
+    /// A directory in which the proxy records the current nodes for its next start.
+    pub dir: Option<PathBuf>,
+    pub listen: ProxyListenConfig,
+    /// The `listen.proxies` address of each node that the proxy starts with.
+    #[serde(deserialize_with = "nodes")]
+    pub nodes: BTreeMap<NodeId, Endpoint>,
+}
+
+/// The TCP addresses and Unix sockets of each port.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct ProxyListenConfig {
+    #[serde(deserialize_with = "addresses")]
+    pub read_write: Vec<Endpoint>,
+    #[serde(deserialize_with = "addresses")]
+    pub read_only: Vec<Endpoint>,
+    #[serde(deserialize_with = "addresses")]
+    pub read_write_split: Vec<Endpoint>,
+    #[serde(deserialize_with = "addresses")]
+    pub http: Vec<Endpoint>,
+}
+
+fn addresses<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<Endpoint>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(untagged, expecting = "expected an address, or a list of addresses")]
+    enum AddressList {
+        One(String),
+        Many(Vec<String>),
+    }
+    let texts = match AddressList::deserialize(input)? {
+        AddressList::One(text) => vec![text],
+        AddressList::Many(texts) => texts,
+    };
+    let parse = |text: String| match text.starts_with('/') {
+        true => Ok(Endpoint::Unix(text.into())),
+        false => text.parse().map_err(D::Error::custom),
+    };
+    texts.into_iter().map(parse).collect()
+}
+
+fn nodes<'de, D: Deserializer<'de>>(input: D) -> Result<BTreeMap<NodeId, Endpoint>, D::Error> {
+    let entries = BTreeMap::<String, String>::deserialize(input)?;
+    let nodes: Option<BTreeMap<_, _>> = entries
+        .iter()
+        .map(|(id, address)| Some((NodeId(id.parse().ok()?), address.parse().ok()?)))
+        .collect();
+    nodes.filter(|nodes| !nodes.is_empty()).ok_or_else(|| {
+        D::Error::custom("expected a line for each node, such as 1 = \"db1.example:7019\"")
+    })
+}
+
+impl ProxyConfig {
+    /// Parses the file's text. Relative paths start at `base_dir`.
+    ///
+    /// # Errors
+    /// If the text is invalid, or would send passwords over the network without TLS.
+    pub fn parse(text: &str, base_dir: &Path) -> Result<Self, toml::de::Error> {
+        let mut config: Self = toml::from_str(text)?;
+        if config.ca.is_none() && !config.nodes.values().all(Endpoint::is_local) {
+            return Err(toml::de::Error::custom(
+                "nodes on other machines need `ca`, the cluster's ca.pem",
+            ));
+        }
+        for path in [&mut config.cert, &mut config.key]
+            .into_iter()
+            .chain(&mut config.ca)
+            .chain(&mut config.dir)
+        {
+            *path = base_dir.join(&*path);
+        }
+        Ok(config)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn remote_nodes_need_tls() {
+        let parse = |rest| {
+            ProxyConfig::parse(
+                &format!("cert = 'c'\nkey = 'k'\nlisten.read_write = '/a.sock'\n{rest}"),
+                "/etc".as_ref(),
+            )
+        };
+        assert_eq!(
+            parse("ca = 'a'\nnodes.1 = 'db:1'").unwrap().ca,
+            Some("/etc/a".into())
+        );
+        assert!(parse("nodes.1 = '127.0.0.1:1'").is_ok());
+        for invalid in [
+            "nodes.1 = 'db:1'",
+            "nodes = {}",
+            "nodes.one = '127.0.0.1:1'",
+        ] {
+            assert!(parse(invalid).is_err(), "{invalid}");
+        }
+    }
+}
