@@ -13,6 +13,7 @@ use quorate_backup::restore::RestoreArgs;
 use quorate_migration::follow::FollowCommand;
 
 use crate::account::AccountArgs;
+use crate::add_proxy::AddProxyArgs;
 use crate::alter::AlterArgs;
 use crate::certs::CertsArgs;
 use crate::check::CheckArgs;
@@ -76,6 +77,7 @@ pub(crate) enum Command {
     Settings(SettingsCommand),
     AddNode(AddNodeArgs),
     Proxy(ProxyArgs),
+    AddProxy(AddProxyArgs),
     Alter(AlterArgs),
     /// Replicate between a cluster and an external MySQL server or cluster, and switch writes
     /// between them.

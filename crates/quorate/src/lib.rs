@@ -12,6 +12,7 @@
 //! - Once a node has started, other users of the machine cannot access its directory.
 
 mod account;
+mod add_proxy;
 mod alter;
 mod args;
 mod certs;
@@ -128,6 +129,7 @@ fn execute(command: Command) -> anyhow::Result<()> {
         Command::Settings(args) => block_on(settings::run(&args)),
         Command::AddNode(args) => block_on(init::add_node::run(&args)),
         Command::Proxy(args) => proxy::run(&args),
+        Command::AddProxy(args) => add_proxy::run(&args),
         Command::Alter(args) => block_on(alter::run(&args)),
         Command::Follow(command) => block_on(follow::run(command)),
         Command::Recover(args) => block_on(recover::run(&args)),

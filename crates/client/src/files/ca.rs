@@ -78,6 +78,12 @@ impl CertificateAuthority {
         self.sign(APPLICATIONS_CERT_NAME, "Quorate", hosts, &[SERVER_AUTH])
     }
 
+    /// Issues the certificate of a standalone proxy, for its clients and for the nodes. This must be the proxy CA.
+    pub fn issue_proxy(&self, name: &str) -> anyhow::Result<[GeneratedFile; 2]> {
+        let names = [name, "localhost", "127.0.0.1", "::1"].map(str::to_owned);
+        self.sign("proxy", name, names.into(), &[SERVER_AUTH, CLIENT_AUTH])
+    }
+
     /// Issues a client certificate that grants read-only access to the nodes' APIs.
     pub fn issue_read_only(&self, name: &str) -> anyhow::Result<[GeneratedFile; 2]> {
         self.sign(

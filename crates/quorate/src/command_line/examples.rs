@@ -76,6 +76,8 @@ pub(super) const EXAMPLES: &[(&str, &str, &str)] = &[
         "quorate put-back before --table shop.items --revert price --only-if price=0 --user app --yes"),
     ("proxy", "Run a proxy with the generated files",
         "quorate proxy --config proxy-web/proxy.toml"),
+    ("add-proxy", "Generate the files for the web servers",
+        "quorate add-proxy web"),
     ("switchover", "Make the replica with the least lag the primary",
         "quorate switchover"),
     ("switchover", "Make node 2 the primary",

@@ -11,7 +11,7 @@ const LINE_WIDTH: usize = 80;
 pub(super) const GROUPS: &[(&str, &[&str])] = &[
     ("Getting started", &["demo", "init", "account", "sql"]),
     ("Running nodes", &["node", "check", "mysqld", "log"]),
-    ("Running proxies", &["proxy"]),
+    ("Running proxies", &["add-proxy", "proxy"]),
     (
         "Cluster administration",
         &[

@@ -96,6 +96,16 @@ pub(super) fn new_node_dirs(
         if let Ok(password) = std::fs::read_to_string(template.dir.join(DRILL_PASSWORD_FILE)) {
             files.push((DRILL_PASSWORD_FILE.to_owned(), password, 0o600));
         }
+        if let Some(name) = config
+            .tls
+            .as_ref()
+            .and_then(|tls| tls.proxy_ca.as_ref()?.file_name())
+        {
+            let file = out.join("proxy-ca/ca.pem");
+            let text = std::fs::read_to_string(&file)
+                .with_context(|| format!("failed to read the proxies' CA {}", file.display()))?;
+            files.push((name.to_string_lossy().into_owned(), text, 0o644));
+        }
         files.extend(authority.issue_node(machine.id, &machine.host.to_string())?);
         if let Some(names) = init_dir::port_cert_files(&config) {
             files.extend(with_file_names(&names, app_cert));
