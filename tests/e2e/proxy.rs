@@ -6,4 +6,5 @@ mod read_freshness;
 mod session_migration;
 mod split_port;
 mod stable_views;
+mod standalone;
 mod stored_programs;

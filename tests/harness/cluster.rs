@@ -25,8 +25,8 @@ pub struct Cluster {
     pub dir: PathBuf,
     /// The nodes that the test expects to be non-voting learners.
     pub learners: BTreeSet<NodeId>,
-    binary: String,
-    options: ClusterOptions,
+    pub(crate) binary: String,
+    pub(crate) options: ClusterOptions,
     pub(crate) cpu_steal: CpuStealMonitor,
     // Must be the last field: dropping it releases the machine-wide lock, and the next test may
     // only start after all processes have exited.

@@ -23,6 +23,9 @@ impl ClusterLayout<'_> {
             self.binary,
             &["certs", "--out", &out, "--add", &applications],
         );
+        if self.options.proxies {
+            run_quorate(self.binary, &["add-proxy", "app", "--out", &out]);
+        }
         ids.map(|id| (id, self.install_node(id, machines)))
             .collect()
     }

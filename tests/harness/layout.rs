@@ -64,6 +64,9 @@ impl ClusterLayout<'_> {
             node.tls = Some(load_node_tls(&self.certs_dir(), id));
         }
         self.write_config(&node, ports, links);
+        if self.options.proxies {
+            self.add_proxy_port(&node);
+        }
         node
     }
 

@@ -85,6 +85,23 @@ impl NodePorts {
     }
 }
 
+pub(crate) fn memory_kib(pid: u32, name: &str) -> u64 {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status"))
+        .expect("failed to read /proc/PID/status");
+    let line = status.lines().find_map(|line| line.strip_prefix(name));
+    let value = line.and_then(|line| line.trim_start_matches(':').split_whitespace().next());
+    value
+        .and_then(|value| value.parse().ok())
+        .expect("the memory field is missing or not a number")
+}
+
+pub(crate) fn find_metric(text: &str, name: &str) -> Option<f64> {
+    text.lines()
+        .filter_map(|line| line.split_once(' '))
+        .find(|(metric_name, _)| *metric_name == name)
+        .and_then(|(_, value)| value.trim().parse().ok())
+}
+
 impl NodeProcess {
     /// Returns the memory field `name` of the sidecar's `/proc/PID/status`, in KiB.
     ///
@@ -93,13 +110,7 @@ impl NodeProcess {
     #[must_use]
     pub fn memory_kib(&self, name: &str) -> u64 {
         let pid = self.pid().expect("the sidecar is not running");
-        let status = std::fs::read_to_string(format!("/proc/{pid}/status"))
-            .expect("failed to read /proc/PID/status");
-        let line = status.lines().find_map(|line| line.strip_prefix(name));
-        let value = line.and_then(|line| line.trim_start_matches(':').split_whitespace().next());
-        value
-            .and_then(|value| value.parse().ok())
-            .expect("the memory field is missing or not a number")
+        memory_kib(pid, name)
     }
 
     #[must_use]
@@ -312,11 +323,7 @@ impl NodeProcess {
     /// Returns the value of a metric, or `None` if the sidecar is unreachable or does not export
     /// it. Any labels must be part of `name`.
     pub async fn metric(&self, name: &str) -> Option<f64> {
-        let text = self.http_get("/metrics").await?;
-        text.lines()
-            .filter_map(|line| line.split_once(' '))
-            .find(|(metric_name, _)| *metric_name == name)
-            .and_then(|(_, value)| value.trim().parse().ok())
+        find_metric(&self.http_get("/metrics").await?, name)
     }
 
     /// Returns the cluster status that this node reports, or `None` if the node is unreachable.

@@ -26,6 +26,8 @@ pub struct ClusterOptions {
     /// Whether each node has its own machine, and the configuration that `quorate init` writes.
     /// `certs` and `relays` then have no effect. This requires root.
     pub machines: bool,
+    /// Whether the nodes have a port for standalone proxies.
+    pub proxies: bool,
     /// The timeout for the cluster to become healthy after its first start.
     pub startup_timeout: Duration,
     /// The lines of the `[timing]` section of every node's config file. The default has longer
@@ -50,6 +52,7 @@ impl Default for ClusterOptions {
             witness: None,
             relays: true,
             machines: false,
+            proxies: false,
             startup_timeout: Duration::from_secs(90),
             timing: RELAXED_TIMING.to_owned(),
         }

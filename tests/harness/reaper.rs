@@ -14,7 +14,7 @@ use quorate_mysqld::FileLock;
 /// its output.
 const REAPER_SCRIPT: &str = r#"
 read -r _ && exit
-while files=$(grep -zls -e "^--datadir=$1/" -e "^$1/n[0-9]*/node.toml$" /proc/[0-9]*/cmdline); [ "$files" ]; do
+while files=$(grep -zls -e "^--datadir=$1/" -e "^$1/n[0-9]*/node.toml$" -e "^$1/certs/proxy-app/.*toml$" /proc/[0-9]*/cmdline); [ "$files" ]; do
   for file in $files; do
     pid=${file#/proc/}
     kill -KILL "${pid%/cmdline}"

@@ -99,7 +99,7 @@ impl SqlClient {
         Self::open(options).await
     }
 
-    async fn open(options: OptsBuilder) -> Result<Self, SqlError> {
+    pub(crate) async fn open(options: OptsBuilder) -> Result<Self, SqlError> {
         let options = options.stmt_cache_size(0).wait_timeout(Some(600));
         let connecting = Conn::new(Opts::from(options));
         match tokio::time::timeout(Duration::from_secs(10), connecting).await {
