@@ -25,4 +25,6 @@ mod rolling_restart;
 mod session_migration;
 mod split_port;
 mod split_port_consistency;
+mod standalone;
+mod standalone_trust;
 mod statement_retry;

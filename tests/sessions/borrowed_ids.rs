@@ -51,7 +51,7 @@ pub(crate) async fn run_borrowed_ids(
     random: &mut SplitMix64,
 ) -> Result<Vec<String>, String> {
     testbed.reset_slots(count).await?;
-    let port = testbed.cluster.node(testbed.entry_node).ports.read_write;
+    let port = testbed.read_write_port();
     let mut pick = |all: &[&'static str]| all[random.below(all.len() as u64) as usize];
     let (mut cases, mut sessions, mut holders) = (Vec::new(), Vec::new(), Vec::new());
     for slot in 0..count {

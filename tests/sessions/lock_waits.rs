@@ -65,7 +65,7 @@ pub(crate) async fn run_lock_waits(
     random: &mut SplitMix64,
 ) -> Result<Vec<String>, String> {
     testbed.reset_slots(pairs).await?;
-    let port = testbed.cluster.node(testbed.entry_node).ports.read_write;
+    let port = testbed.read_write_port();
     let chosen = (0..pairs).map(|_| {
         let (lock, waits) = LOCK_CONFLICTS[random.below(LOCK_CONFLICTS.len() as u64) as usize];
         (lock, waits[random.below(waits.len() as u64) as usize])

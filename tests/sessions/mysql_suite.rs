@@ -60,7 +60,7 @@ pub(crate) async fn run_suite(
         }
     }
     let reference = testbed.reference.port;
-    let port = testbed.cluster.node(testbed.entry_node).ports.read_write;
+    let port = testbed.read_write_port();
     let is_done = AtomicBool::new(false);
     let changes = async {
         let mut count = 0;

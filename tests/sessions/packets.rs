@@ -108,7 +108,13 @@ pub(crate) async fn compare_packets(testbed: &mut Testbed, seed: u64) -> Result<
     }
     wait_for_reads_on(testbed, entry).await;
     test.run_route(Route::ReadOnlyOnPrimary).await?;
-    let [replica_reads, _] = cluster.split_port_reads(entry).await;
+    let replica_reads = match &testbed.proxy {
+        Some(proxy) => proxy
+            .metric("quorate_proxy_reads_total{server=\"replica\"}")
+            .await
+            .unwrap_or_default(),
+        None => cluster.split_port_reads(entry).await[0],
+    };
     println!(
         "Compared {} packets; {replica_reads} split reads used a replica",
         test.packet_count
@@ -144,11 +150,10 @@ impl Comparison<'_> {
         case: &Case,
         cases: &[Case],
     ) -> Result<PlannedSession, String> {
-        let ports = self.testbed.cluster.node(self.testbed.entry_node).ports;
         let port = match route {
-            Route::ReadWrite => ports.read_write,
+            Route::ReadWrite => self.testbed.read_write_port(),
             Route::Split => self.testbed.split_port,
-            Route::ReadOnly | Route::ReadOnlyOnPrimary => ports.read_only,
+            Route::ReadOnly | Route::ReadOnlyOnPrimary => self.testbed.read_only_port(),
         };
         Ok(PlannedSession {
             connection: PacketConnection::open(port, capabilities).await?,
@@ -243,7 +248,7 @@ async fn wait_for_reads_on(testbed: &Testbed, node: NodeId) {
     let (node, (user, password)) = (testbed.cluster.node(node), SESSION_ACCOUNT);
     let own = node.root().await.value(QUERY).await;
     let is_served = eventually(CLUSTER_TIMEOUT, async || {
-        match SqlClient::connect_as(node.ports.read_only, user, Some(password), None).await {
+        match SqlClient::connect_as(testbed.read_only_port(), user, Some(password), None).await {
             Ok(mut sql) => sql.value(QUERY).await == own,
             Err(_) => false,
         }

@@ -60,6 +60,9 @@ struct Args {
     /// running random scripts.
     #[arg(long)]
     packets: bool,
+    /// Connect the sessions to `quorate proxy` instead of a node.
+    #[arg(long)]
+    standalone: bool,
     /// Path of the `quorate` binary to test [default: the version built into this test].
     #[arg(long)]
     program: Option<PathBuf>,
@@ -119,6 +122,7 @@ async fn start(args: &Args) -> Result<Testbed, String> {
         config: client_port_tls_config(&certs, binary),
         mysqld_extra: vec![MAX_CONNECTIONS_OPTION.to_owned()],
         relays: false,
+        proxies: args.standalone,
         ..ClusterOptions::default()
     };
     let mut cluster = Cluster::prepare(&test_name, binary, options).await;
@@ -131,10 +135,15 @@ async fn start(args: &Args) -> Result<Testbed, String> {
         .expect("failed to write the node's config file");
     let reference = ReferenceServer::start(&cluster.dir.join("bare")).await;
     cluster.start_all().await;
+    let proxy = match args.standalone {
+        true => Some(cluster.start_proxy().await),
+        false => None,
+    };
     let mut testbed = Testbed {
         cluster,
         entry_node,
-        split_port,
+        split_port: proxy.as_ref().map_or(split_port, |proxy| proxy.split),
+        proxy,
         reference,
         last_scripts: Vec::new(),
         changes_globals: false,

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
-use quorate_tests::{Cluster, SqlClient, eventually};
+use quorate_tests::{Cluster, ProxyProcess, SqlClient, eventually};
 use quorate_types::NodeId;
 
 use crate::client::RawClient;
@@ -74,6 +74,8 @@ pub(crate) struct Testbed {
     /// kills it.
     pub(crate) entry_node: NodeId,
     pub(crate) split_port: u16,
+    /// Takes the place of the entry node's ports.
+    pub(crate) proxy: Option<ProxyProcess>,
     pub(crate) reference: ReferenceServer,
     /// The script that last ran in each slot, which determines what must be cleaned up.
     pub(crate) last_scripts: Vec<Option<Script>>,
@@ -158,11 +160,22 @@ impl Testbed {
         Ok(())
     }
 
-    fn admin_ports(&self) -> [u16; 2] {
-        [
+    pub(crate) fn read_write_port(&self) -> u16 {
+        self.proxy.as_ref().map_or(
             self.cluster.node(self.entry_node).ports.read_write,
-            self.reference.port,
-        ]
+            |proxy| proxy.read_write,
+        )
+    }
+
+    pub(crate) fn read_only_port(&self) -> u16 {
+        self.proxy.as_ref().map_or(
+            self.cluster.node(self.entry_node).ports.read_only,
+            |proxy| proxy.read_only,
+        )
+    }
+
+    fn admin_ports(&self) -> [u16; 2] {
+        [self.read_write_port(), self.reference.port]
     }
 
     /// Runs the scripts concurrently, one per slot, and returns the result of each. There must not
@@ -260,10 +273,7 @@ impl Testbed {
         change: PrimaryChange,
         globals: Option<GlobalChange>,
     ) -> Vec<ScriptSession> {
-        let ports = [
-            self.cluster.node(self.entry_node).ports.read_write,
-            self.split_port,
-        ];
+        let ports = [self.read_write_port(), self.split_port];
         let sessions = scripts.iter().enumerate().map(async |(slot, script)| {
             let port = ports[usize::from(script.uses_split_port)];
             let schema = format!("north{slot}");

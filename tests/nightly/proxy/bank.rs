@@ -6,8 +6,8 @@ mod clients;
 use std::time::Duration;
 
 use quorate_tests::{
-    ClientScript, Cluster, ClusterOptions, Signal, SqlClient, TrafficMode, client_port_tls_config,
-    eventually,
+    ClientScript, Cluster, ClusterOptions, ProxyProcess, Signal, SqlClient, TrafficMode,
+    client_port_tls_config, eventually,
 };
 use quorate_types::NodeId;
 
@@ -72,6 +72,8 @@ impl Round {
 
 struct Bank {
     cluster: Cluster,
+    /// Takes the place of the entry node.
+    proxy: Option<ProxyProcess>,
     clients: Vec<(BankCase, ClientScript)>,
     /// The id of the first client's current transfer. The other clients have the following ids.
     first_id: usize,
@@ -79,6 +81,15 @@ struct Bank {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn frameworks_commit_each_transfer_completely_and_once() {
+    run_bank(false).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn transfers_are_as_safe_through_a_standalone_proxy() {
+    run_bank(true).await;
+}
+
+async fn run_bank(proxies: bool) {
     let mut runtimes = Vec::new();
     for case in BankCase::all() {
         runtimes.push((case, case.runtime().await));
@@ -87,20 +98,29 @@ async fn frameworks_commit_each_transfer_completely_and_once() {
     let options = ClusterOptions {
         config: client_port_tls_config(&dir.path().join("certs"), BINARY),
         mysqld_extra: vec!["--max_connections=500".to_owned()],
+        proxies,
         ..ClusterOptions::default()
     };
     let cluster = Cluster::start("bank", BINARY, options).await;
     cluster.connect(ENTRY).await.run_all(&TABLES).await;
-    let (port, ca) = (
-        cluster.node(ENTRY).ports.read_write,
-        dir.path().join("certs/ca.pem"),
-    );
+    let proxy = match proxies {
+        true => Some(cluster.start_proxy().await),
+        false => None,
+    };
+    let (port, ca) = match &proxy {
+        Some(proxy) => (proxy.read_write, cluster.proxy_file("proxy-ca.pem")),
+        None => (
+            cluster.node(ENTRY).ports.read_write,
+            dir.path().join("certs/ca.pem"),
+        ),
+    };
     let clients = runtimes
         .into_iter()
         .map(|(case, runtime)| (case, case.start(runtime, port, &ca)));
     let mut bank = Bank {
         clients: clients.collect(),
         cluster,
+        proxy,
         first_id: 0,
     };
     let mut violations = Vec::new();
@@ -226,9 +246,17 @@ impl Bank {
         });
         assert!(all_wait.await, "not all upserts reached the server");
         let before = root.gtid_executed().await.count();
-        self.cluster
-            .links
-            .set_traffic(primary, ENTRY, TrafficMode::Hold);
+        let relay = self
+            .proxy
+            .as_ref()
+            .map(|proxy| proxy.relays[&primary].clone());
+        match &relay {
+            Some(relay) => relay.set_traffic(TrafficMode::Pass, TrafficMode::Hold),
+            None => self
+                .cluster
+                .links
+                .set_traffic(primary, ENTRY, TrafficMode::Hold),
+        }
         root.run_all(&["ROLLBACK"]).await;
         let commits = self.resume(|case| !case.is_autocommit() && case.style != "ping");
         self.resume(|case| case.style == "ping");
@@ -239,6 +267,11 @@ impl Bank {
         self.cluster.node(primary).signal_mysqld(Signal::KILL);
         self.cluster.links.cut(primary, ENTRY, true);
         self.cluster.links.heal();
+        if let Some(relay) = relay {
+            relay.cut(true);
+            relay.cut(false);
+            relay.set_traffic(TrafficMode::Pass, TrafficMode::Pass);
+        }
     }
 
     /// Compares the results of the current transfers with their rows.

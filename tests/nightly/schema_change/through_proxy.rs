@@ -4,6 +4,7 @@
 mod exchange;
 mod finishing;
 mod late_refusal;
+mod standalone;
 mod statements;
 
 use std::time::Duration;
@@ -32,6 +33,7 @@ async fn start_with_policy(name: &str, nodes: u64, policy: &str) -> (Cluster, te
     let ports = client_port_tls_config(&certs.path().join("ports"), BINARY);
     let options = ClusterOptions {
         nodes,
+        proxies: true,
         config: format!("{ports}alter_table = \"{policy}\"\nplain_alter_max_ms = 0\n"),
         ..ClusterOptions::default()
     };
