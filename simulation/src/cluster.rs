@@ -12,6 +12,7 @@ mod inspect;
 mod links;
 mod machines;
 mod processes;
+mod proxy;
 pub mod replacement;
 mod writes;
 

@@ -135,6 +135,11 @@ impl MachineNet {
 }
 
 impl Net for MachineNet {
+    /// Simulated connections have no source addresses.
+    async fn connect_from(&self, _: quorate_net::BindAddress, to: &Endpoint) -> Result<BoxIo> {
+        self.connect(to).await
+    }
+
     async fn connect(&self, to: &Endpoint) -> Result<BoxIo> {
         let (host, port) = self.resolve(to)?;
         self.stall.wait_until_running().await;

@@ -22,6 +22,9 @@ const FEED_PORT: u16 = 7003;
 pub(crate) const GRPC_PORT: u16 = 7004;
 const HTTP_PORT: u16 = 7005;
 pub(crate) const GATE_PORT: u16 = 7006;
+pub(crate) const PROXIES_PORT: u16 = 7009;
+/// Gives the standalone proxy's machine its address.
+pub(crate) const PROXY_MACHINE: NodeId = NodeId(200);
 /// Unix time in milliseconds at which the simulated wall clock starts: 2026-01-01.
 const WALL_CLOCK_START_MS: u64 = 1_767_225_600_000;
 
@@ -64,7 +67,7 @@ pub(crate) fn config_text(node: NodeId, nodes: &[NodeId], timing: &str) -> Strin
 
 /// Writes a certificate, and returns the config section that enables session migration, which
 /// requires one. The simulated clients do not use TLS, because its randomness cannot be seeded.
-fn enable_session_migration(dir: &Path) -> Result<&'static str, Error> {
+pub(crate) fn enable_session_migration(dir: &Path) -> Result<&'static str, Error> {
     let certified = rcgen::generate_simple_self_signed(["localhost".to_owned()])?;
     std::fs::write(dir.join("ports.pem"), certified.cert.pem())?;
     std::fs::write(
@@ -123,11 +126,21 @@ async fn wait_for_stop_request(world: &SharedSimulationState, node: NodeId) {
     }
 }
 
+fn parse_config(world: &SharedSimulationState, node: NodeId, dir: &Path) -> Result<Config, Error> {
+    let (setup, has_proxy) = world.with(|state| (state.setup.clone(), state.has_proxy));
+    let mut text = config_text(node, &world.nodes(), &scaled_timing(setup.timing_factor()));
+    if setup.keeps_sessions {
+        text += enable_session_migration(dir)?;
+    }
+    let mut config = Config::parse(&text, dir).map_err(|errors| format!("{errors:?}"))?;
+    config.listen.proxies =
+        has_proxy.then(|| quorate_net::Endpoint::Tcp(address(node, PROXIES_PORT)));
+    Ok(config)
+}
+
 async fn start(world: &SharedSimulationState, node: NodeId) -> Result<Node, Error> {
-    let nodes = world.nodes();
     let setup = world.with(|state| state.setup.clone());
     let (retention, entry_bytes_max) = (setup.retention(), setup.entry_bytes_max);
-    let mut text = config_text(node, &nodes, &scaled_timing(setup.timing_factor()));
     let (dir, machine, disk, net, starts, seed) = world.with(|state| {
         let starts = state.starts.entry(node).or_default();
         *starts += 1;
@@ -142,10 +155,7 @@ async fn start(world: &SharedSimulationState, node: NodeId) -> Result<Node, Erro
             state.setup.seed,
         )
     });
-    if setup.keeps_sessions {
-        text += enable_session_migration(&dir)?;
-    }
-    let mut config = Config::parse(&text, &dir).map_err(|errors| format!("{errors:?}"))?;
+    let mut config = parse_config(world, node, &dir)?;
     // Bypass config validation, because a short run needs smaller limits than a config file may
     // set.
     config.retention = retention;

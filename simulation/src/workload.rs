@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use crate::history::{MissingRow, Reply, Request};
 use crate::mysqld::Change;
 use crate::network::{MachineNet, address};
-use crate::node::{READ_ONLY_PORT, READ_WRITE_PORT};
+use crate::node::{PROXY_MACHINE, READ_ONLY_PORT, READ_WRITE_PORT};
 use crate::random::Random;
 use crate::world::SharedSimulationState;
 
@@ -60,6 +60,9 @@ impl SimulatedClientKind {
         let node = *random.pick(&nodes);
         let opened = match self {
             Self::Plain => open(node, READ_WRITE_PORT).await,
+            Self::Migrating if world.with(|state| state.has_proxy) => {
+                migrating::open(PROXY_MACHINE).await
+            }
             Self::Migrating => migrating::open(node).await,
         };
         opened.map(|opened| (node, opened))

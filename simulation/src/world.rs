@@ -37,6 +37,8 @@ pub(crate) struct SimulationState {
     pub(crate) starts: BTreeMap<NodeId, u64>,
     /// Whether the nodes start with `auto_bootstrap`, instead of node 1 once with `--bootstrap`.
     pub(crate) auto_bootstrap: bool,
+    /// Whether the clients that rely on session migration use a standalone proxy.
+    pub(crate) has_proxy: bool,
     /// The nodes that run no mysqld.
     pub(crate) witnesses: BTreeSet<NodeId>,
     /// Replaces the timing of the [`Setup`].
@@ -82,6 +84,7 @@ impl SharedSimulationState {
             stale_nodes: BTreeSet::new(),
             starts: BTreeMap::new(),
             auto_bootstrap: false,
+            has_proxy: false,
             witnesses: BTreeSet::new(),
             timing: None,
             latencies: BTreeMap::new(),

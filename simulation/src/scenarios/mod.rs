@@ -438,6 +438,13 @@ pub const SCENARIOS: &[Scenario] = &[
     )
     .with_session_migration(),
     Scenario::new(
+        "standalone-proxy-is-partitioned",
+        "a proxy that is cut off during a failover still reports the true outcome of every commit",
+        sessions::proxy_is_partitioned,
+    )
+    .with_session_migration()
+    .with_bootstrap(|cluster| { cluster.add_proxy(); Ok(()) }),
+    Scenario::new(
         "switchover-under-load",
         "A9, A18: a switchover under load loses no commit",
         switchovers::under_load,

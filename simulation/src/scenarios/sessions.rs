@@ -1,7 +1,8 @@
-//! A scenario that checks session migration across failovers.
+//! Scenarios that check session migration across failovers.
 
 use super::{ms, seconds, wait_for_primary};
 use crate::cluster::{Cluster, Violation};
+use crate::node::PROXY_MACHINE;
 
 /// Kills servers and partitions primaries, but keeps every sidecar running, so that each proxy can
 /// determine the outcome of every commit.
@@ -25,6 +26,41 @@ pub(super) fn survive_failovers(cluster: &mut Cluster) -> Result<(), Violation> 
         cluster.join_all();
         cluster.run_for(seconds(1))?;
     }
+    expect_known_outcomes(cluster)
+}
+
+/// Cuts a standalone proxy off from some or all nodes while the primary's machine loses power.
+pub(super) fn proxy_is_partitioned(cluster: &mut Cluster) -> Result<(), Violation> {
+    for round in 0..8 {
+        let old = wait_for_primary(cluster)?;
+        let others = cluster.others(old);
+        // The primary goes on to commit requests whose responses are lost.
+        cluster.cut_one_way(old, PROXY_MACHINE);
+        for node in &others[..round % 3] {
+            cluster.partition(*node, PROXY_MACHINE);
+        }
+        cluster.run_for(ms(50))?;
+        cluster.power_off(old);
+        cluster.run_for(seconds(3))?;
+        cluster.start_sidecar(old);
+        for node in cluster.nodes() {
+            cluster.heal_link(node, PROXY_MACHINE);
+        }
+        let healed_at = cluster.trace().len();
+        cluster.run_for(seconds(6))?;
+        if !cluster.trace()[healed_at..]
+            .iter()
+            .any(|line| line.contains("client 2 Write") && line.ends_with("Done"))
+        {
+            return Err(Violation(
+                "the proxy's client did not commit after the partition".to_owned(),
+            ));
+        }
+    }
+    expect_known_outcomes(cluster)
+}
+
+fn expect_known_outcomes(cluster: &Cluster) -> Result<(), Violation> {
     let unknown = cluster.unknown_reasons();
     match unknown.is_empty() {
         true => Ok(()),
