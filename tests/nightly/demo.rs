@@ -38,17 +38,25 @@ impl Drop for RunningDemo {
 }
 
 async fn run_example(sandbox: &DemoSandbox, script: &str, faults: &str, seed: u64) -> Option<i32> {
+    run_with(
+        sandbox,
+        script,
+        &["--faults", faults, "--seed", &seed.to_string()],
+    )
+    .await
+}
+
+async fn run_with(sandbox: &DemoSandbox, script: &str, options: &[&str]) -> Option<i32> {
     let python = python_with("deposits", &["PyMySQL==1.1.1"], "pymysql").await;
-    let mut demo = sandbox.demo(&[
-        "--faults",
-        faults,
-        "--seed",
-        &seed.to_string(),
+    let mut demo = sandbox.demo(options);
+    demo.args([
         "--schema=schema.sql",
-    ]);
-    demo.args(["--invariant", "SELECT balance = 300 FROM accounts", "--"])
-        .arg(python)
-        .arg(script);
+        "--invariant",
+        "SELECT balance = 300 FROM accounts",
+        "--",
+    ])
+    .arg(python)
+    .arg(script);
     demo.current_dir(EXAMPLES)
         .status()
         .expect("failed to run the demo")
@@ -62,6 +70,23 @@ async fn blind_retry_breaks_its_invariant() {
         run_example(&sandbox, "blind_retry.py", "partition,crash", 7).await,
         Some(4)
     );
+}
+
+#[tokio::test]
+async fn program_passes_each_fault_through_the_proxy() {
+    let sandbox = DemoSandbox::new(BINARY).await;
+    for fault in ["partition", "crash", "freeze", "switchover"] {
+        assert_eq!(
+            run_with(
+                &sandbox,
+                "idempotent.py",
+                &["--proxy", "--seed=1", "--faults", fault]
+            )
+            .await,
+            Some(0),
+            "{fault}"
+        );
+    }
 }
 
 #[tokio::test]

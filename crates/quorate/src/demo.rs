@@ -13,6 +13,7 @@ mod light_load;
 mod network;
 mod nodes;
 mod packet;
+mod proxy;
 mod report;
 mod scripts;
 mod test_run;
@@ -63,10 +64,12 @@ enum PortKind {
     Mysqld = 5,
     Gate = 6,
     ReadWriteSplit = 8,
+    /// Only with `--proxy`.
+    Proxies = 9,
 }
 
 impl PortKind {
-    /// All ports, with their names in the config file.
+    /// The ports that every node has, with their names in the config file.
     const ALL: [(Self, &str); 8] = [
         (Self::ReadWrite, "read_write"),
         (Self::ReadOnly, "read_only"),
@@ -114,6 +117,10 @@ pub(crate) struct DemoArgs {
     /// Run a light load of writes and reads, so that the dashboard has something to show.
     #[arg(long)]
     load: bool,
+    /// Let BASE_PORT lead to a standalone proxy, whose connections survive the loss of any node. Each node then also uses
+    /// port +9.
+    #[arg(long)]
+    proxy: bool,
     #[command(flatten)]
     test: test_run::TestRunArgs,
 }

@@ -54,6 +54,8 @@ pub enum ProxyStartError {
 
 /// A running standalone proxy. Dropping it closes all sessions.
 pub struct StandaloneProxy {
+    /// The last address of the read-write port, as it was bound.
+    pub read_write: Endpoint,
     cluster: Arc<RemoteCluster>,
     registry: Arc<Registry>,
     is_ready: Gauge,
@@ -123,7 +125,7 @@ impl StandaloneProxy {
             config.nodes,
             config.dir,
         ));
-        let remote = cluster.clone();
+        let (remote, read_write) = (cluster.clone(), ports[0].local.clone());
         tasks.spawn(async move {
             refuse_until_connected(&remote, &mut ports).await;
             let proxy = new_proxy(&remote, port_tls, metrics);
@@ -136,11 +138,18 @@ impl StandaloneProxy {
             );
         });
         Ok(Self {
+            read_write,
             cluster,
             registry: Arc::new(registry),
             is_ready,
             tasks,
         })
+    }
+
+    /// Returns whether the proxy reaches the primary.
+    #[must_use]
+    pub fn is_ready(&self) -> bool {
+        self.cluster.problem().is_none()
     }
 
     /// Returns the routes for health checks and metrics.

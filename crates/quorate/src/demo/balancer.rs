@@ -8,11 +8,13 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use quorate_net::{BoxIo, Listener, Net, TokioNet};
+use quorate_standalone_proxy::StandaloneProxy;
 use tokio::io::{AsyncWriteExt, copy_bidirectional};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::packet::RawPacket;
+use super::proxy::PROXY;
 use super::traffic::{ObservedSession, Traffic};
 use super::{NodePorts, PortKind};
 use crate::machine::demo_control::NodeFault;
@@ -28,6 +30,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(3);
 pub(super) struct Balancer {
     pub(super) port: u16,
     base: u16,
+    proxy: Arc<OnceLock<StandaloneProxy>>,
     faults: Arc<BTreeMap<u16, watch::Sender<Option<NodeFault>>>>,
     traffic: Arc<OnceLock<Arc<Traffic>>>,
 }
@@ -41,12 +44,16 @@ struct Backend {
 
 impl Balancer {
     pub(super) fn start(mut listener: Listener, base: u16, ids: &[u16]) -> Self {
-        let faults = ids.iter().map(|id| (*id, watch::Sender::default()));
+        let faults = ids
+            .iter()
+            .chain([&PROXY])
+            .map(|id| (*id, watch::Sender::default()));
         let balancer = Self {
             port: listener.local.port().unwrap_or_default(),
             base,
             faults: Arc::new(faults.collect()),
             traffic: Arc::default(),
+            proxy: Arc::default(),
         };
         let (handle, mut order) = (balancer.clone(), ids.to_vec());
         tokio::spawn(async move {
@@ -58,6 +65,15 @@ impl Balancer {
             }
         });
         handle
+    }
+
+    /// Forwards all later sessions to `proxy`.
+    pub(super) fn use_proxy(&self, proxy: StandaloneProxy) {
+        let _ = self.proxy.set(proxy);
+    }
+
+    pub(super) fn is_ready(&self) -> bool {
+        self.proxy.get().is_none_or(StandaloneProxy::is_ready)
     }
 
     /// Records all later sessions in `traffic`.
@@ -75,6 +91,9 @@ impl Balancer {
             .traffic
             .get()
             .map(|traffic| ObservedSession::new(traffic));
+        if self.proxy.get().is_some() {
+            order = vec![PROXY];
+        }
         order.sort_by_key(|id| self.faults[id].borrow().is_some());
         let Some(mut backend) = self.connect(order).await else {
             return;
@@ -128,7 +147,10 @@ impl Balancer {
     }
 
     async fn connect_to(&self, node: u16) -> io::Result<Backend> {
-        let endpoint = NodePorts::for_node(self.base, node).endpoint(PortKind::ReadWrite);
+        let endpoint = match self.proxy.get() {
+            Some(proxy) => proxy.read_write.clone(),
+            None => NodePorts::for_node(self.base, node).endpoint(PortKind::ReadWrite),
+        };
         let mut io = TokioNet.connect(&endpoint).await?;
         let greeting = RawPacket::read(&mut io).await?;
         Ok(Backend { node, io, greeting })

@@ -51,6 +51,9 @@ impl DemoCluster {
         open_files::raise_limit();
         let network = DemoNetwork::start(base_port, &ids).await?;
         dir.write_configs(base_port, &ids, args.mysqld.as_deref(), &network)?;
+        if args.proxy {
+            balancer.use_proxy(super::proxy::start(&dir, base_port, &ids).await?);
+        }
         let has_client = scripts::write(dir.path(), balancer.port, mysql)?;
         println!("Starting {} nodes in {}", ids.len(), dir.path().display());
         let mut nodes = DemoNodes::new(cleanup.marker());
@@ -89,7 +92,9 @@ impl DemoCluster {
             if let Some(progress) = &mut progress {
                 progress.show(&statuses);
             }
-            if let Some(primary) = find_primary(&statuses) {
+            if let Some(primary) = find_primary(&statuses)
+                && self.balancer.is_ready()
+            {
                 return Ok(primary);
             }
             ensure!(

@@ -132,10 +132,12 @@ impl Traffic {
     /// Returns the signal for which a session must wait, if the trap catches it.
     fn enter_trap(&self, point: CriticalPoint, node: u16) -> Option<oneshot::Receiver<()>> {
         self.state().has_committed |= point == CriticalPoint::Commit;
-        let trap = self
-            .state()
-            .trap
-            .take_if(|trap| trap.point == point && trap.node.is_none_or(|wanted| wanted == node))?;
+        let trap = self.state().trap.take_if(|trap| {
+            trap.point == point
+                && trap
+                    .node
+                    .is_none_or(|wanted| wanted == node || node == super::proxy::PROXY)
+        })?;
         let (release, released) = oneshot::channel();
         trap.caught
             .send(HeldResponse {

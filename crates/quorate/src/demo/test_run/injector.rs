@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::result::{FaultRecord, RunResult};
 use super::schedule::{FaultKind, PlannedFault};
 use crate::demo::cluster::DemoCluster;
+use crate::demo::proxy::PROXY;
 use crate::demo::traffic::{CriticalPoint, Traffic};
 use crate::demo::{NodePorts, PortKind, own_binary, report};
 use crate::machine::heartbeat::HeartbeatRecorder;
@@ -60,7 +61,7 @@ impl FaultInjector<'_> {
             .iter()
             .chain(&self.cluster.ids)
             .copied()
-            .find(|id| *id != primary);
+            .find(|id| ![primary, PROXY].contains(id));
         replica.filter(|_| fault.prefers_replica).unwrap_or(primary)
     }
 
@@ -84,7 +85,7 @@ impl FaultInjector<'_> {
         // A response can be lost only with the node that sends it.
         let node = held
             .as_ref()
-            .filter(|_| at_commit)
+            .filter(|held| at_commit && held.node != PROXY)
             .map_or(node, |held| held.node);
         self.result.end_period(self.traffic.take_summary());
         self.heartbeats.take_longest_gap();
