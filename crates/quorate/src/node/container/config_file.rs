@@ -81,6 +81,11 @@ impl ContainerSettings {
             let path = std::path::absolute(self.secrets_dir.join(file))?;
             set(key, path.display().to_string().into());
         }
+        let proxy_ca = std::path::absolute(self.secrets_dir.join("proxy-ca.pem"))?;
+        if proxy_ca.exists() {
+            set("tls.proxy_ca", proxy_ca.display().to_string().into());
+            set("listen.proxies", format!("{any}:7019").into());
+        }
         for (peer, host) in (1..).zip(hosts) {
             set(&format!("peers.{peer}.grpc"), format!("{host}:7013").into());
             set(&format!("peers.{peer}.gate"), format!("{host}:7016").into());

@@ -17,10 +17,11 @@ const LOG_READ_BYTES: u64 = 64 << 10;
 /// Returns a task that sends SIGHUP to this process when the certificates have changed since this
 /// call. It compares contents, because platforms replace files by swapping symbolic links.
 pub(super) fn reload_changed_certificates(config: &Config) -> impl Future<Output = ()> + use<> {
-    let files = config
-        .tls
-        .iter()
-        .flat_map(|tls| [&tls.ca, &tls.cert, &tls.key]);
+    let files = config.tls.iter().flat_map(|tls| {
+        [&tls.ca, &tls.cert, &tls.key]
+            .into_iter()
+            .chain(&tls.proxy_ca)
+    });
     let files = files
         .chain(&config.applications.cert)
         .chain(&config.applications.key);
