@@ -15,6 +15,8 @@ pub(crate) enum ReplicationSetupKind {
     Quorate,
     /// Like `quorate`, with the binary that --baseline names.
     Baseline,
+    /// Like `quorate`, accessed through `quorate proxy`.
+    QuorateProxy,
     /// Like `semisync`, behind HAProxy.
     SemisyncHaproxy,
     /// Semi-synchronous replication: one source and two replicas, `AFTER_SYNC`, one ACK required.
@@ -30,7 +32,7 @@ pub(crate) enum ReplicationSetupKind {
 
 impl ReplicationSetupKind {
     pub(crate) fn uses_quorate(self) -> bool {
-        matches!(self, Self::Quorate | Self::Baseline)
+        matches!(self, Self::Quorate | Self::Baseline | Self::QuorateProxy)
     }
 
     pub(crate) fn uses_haproxy(self) -> bool {

@@ -6,8 +6,8 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use quorate_mysqld::{FileLock, machine_lock};
 use quorate_tests::{
-    Cluster, ClusterOptions, Haproxy, SqlClient, Sysbench, client_port_tls_config, eventually,
-    free_ports,
+    Cluster, ClusterOptions, Haproxy, ProxyProcess, SqlClient, Sysbench, client_port_tls_config,
+    eventually, free_ports,
 };
 use tempfile::TempDir;
 use tokio::time::Instant;
@@ -54,7 +54,7 @@ enum BenchmarkServers {
         _machine_lock: FileLock,
     },
     // Boxed because it is much larger than the other variant.
-    Cluster(Box<Cluster>),
+    Cluster(Box<(Cluster, Option<ProxyProcess>)>),
 }
 
 /// The addresses and processes of a system. Both lists start with the primary.
@@ -176,19 +176,23 @@ impl SystemUnderTest {
         Ok(started.elapsed())
     }
 
-    /// Returns the peak resident memory of each running Quorate node. The list is empty for other
+    /// Returns the peak resident memory of each running Quorate node, and then of the proxy. The list is empty for other
     /// systems.
     pub(crate) fn peak_memory_kib(&self) -> Vec<u64> {
         let BenchmarkServers::Cluster(cluster) = &self.members else {
             return Vec::new();
         };
+        let (cluster, proxy) = &**cluster;
         let running = cluster.nodes.values().filter(|node| node.pid().is_some());
-        running.map(|node| node.memory_kib("VmHWM")).collect()
+        running
+            .map(|node| node.memory_kib("VmHWM"))
+            .chain(proxy.iter().map(|proxy| proxy.memory_kib("VmHWM")))
+            .collect()
     }
 
     pub(crate) fn stop(self) {
         if let BenchmarkServers::Cluster(cluster) = self.members {
-            cluster.stop();
+            cluster.0.stop();
         }
     }
 }
@@ -201,6 +205,7 @@ async fn start_quorate(
     let options = ClusterOptions {
         config,
         certs: system.condition.uses_tls(),
+        proxies: system.kind == ReplicationSetupKind::QuorateProxy,
         relays: link_delay.is_some(),
         environment: system.server_environment.clone(),
         ..ClusterOptions::default()
@@ -228,7 +233,15 @@ async fn start_quorate(
             sidecar: node.pid(),
         });
     }
-    Ok((BenchmarkServers::Cluster(Box::new(cluster)), layout))
+    let mut proxy = None;
+    if system.kind == ReplicationSetupKind::QuorateProxy {
+        let port = proxy.insert(cluster.start_proxy().await).read_write;
+        (layout.client_port, layout.via_replica_port) = (port, port);
+    }
+    Ok((
+        BenchmarkServers::Cluster(Box::new((cluster, proxy))),
+        layout,
+    ))
 }
 
 async fn start_peer(
