@@ -138,6 +138,19 @@ impl ClusterTls {
         Ok(())
     }
 
+    /// Like [`Self::reload`], for a standalone proxy, whose certificate comes from another CA.
+    ///
+    /// # Errors
+    /// The same as for [`Self::load`].
+    pub fn reload_in_proxy(&self) -> std::result::Result<(), TlsError> {
+        self.handshakers.send_replace(TlsAcceptorAndConnector::load(
+            &self.ca,
+            &self.certificate,
+            &self.key,
+        )?);
+        Ok(())
+    }
+
     /// Loads this node's certificate with the CA of the standalone proxies in place of the cluster's.
     ///
     /// # Errors

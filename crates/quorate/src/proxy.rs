@@ -5,13 +5,15 @@ use std::hash::{BuildHasher, RandomState};
 use std::io::ErrorKind;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 
 use anyhow::{Context, bail};
-use quorate_client::output::interrupt::InterruptListener;
+use futures_util::future::select;
 use quorate_config::LogConfig;
 use quorate_net::{Endpoint, Net, TokioNet, limit_pending};
 use quorate_node::telemetry::{self, LogFormat};
 use quorate_standalone_proxy::{ProxyConfig, StandaloneProxy, listen_on_all};
+use tokio::signal::unix::{SignalKind, signal};
 
 use crate::machine::open_files;
 
@@ -59,7 +61,14 @@ pub(crate) fn run(args: &ProxyArgs) -> anyhow::Result<()> {
 }
 
 async fn serve(config: ProxyConfig) -> anyhow::Result<()> {
-    let (mut signals, listen) = (InterruptListener::new()?, config.listen.clone());
+    let (mut terminate, mut interrupt) = (
+        signal(SignalKind::terminate())?,
+        signal(SignalKind::interrupt())?,
+    );
+    let mut stop_request = async || {
+        select(pin!(terminate.recv()), pin!(interrupt.recv())).await;
+    };
+    let (mut hangup, listen) = (signal(SignalKind::hangup())?, config.listen.clone());
     let mut sockets = Vec::new();
     for address in [
         &listen.read_write,
@@ -84,15 +93,26 @@ async fn serve(config: ProxyConfig) -> anyhow::Result<()> {
     }
     tokio::spawn(quorate_node::http::serve(http, proxy.router()));
     tracing::info!("the proxy is listening");
-    tokio::select! {
-        biased;
-        () = proxy.failed() => bail!("a task of the proxy has failed; its log has the details"),
-        () = signals.recv() => tracing::info!("shutting down after the open transactions"),
+    loop {
+        tokio::select! {
+            biased;
+            () = proxy.failed() => bail!("a task of the proxy has failed; its log has the details"),
+            () = stop_request() => break,
+            _ = hangup.recv() => {}
+        }
+        match proxy.reload_certificates() {
+            Ok(()) => tracing::info!("reloaded the certificates"),
+            Err(error) => tracing::warn!(
+                error = quorate_types::error_chain(&error),
+                "failed to reload the proxy's certificates"
+            ),
+        }
     }
+    tracing::info!("shutting down after the open transactions");
     tokio::select! {
         biased;
         () = proxy.drain() => {}
-        () = signals.recv() => {}
+        () = stop_request() => {}
     }
     Ok(())
 }

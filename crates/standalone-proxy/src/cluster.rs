@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use quorate_net::{ClusterTls, Endpoint};
-use quorate_proxy::{ProxyHandle, StoredPrograms, StreamConnector};
+use quorate_proxy::{DrainStage, ProxyHandle, StoredPrograms, StreamConnector};
 use quorate_types::{ClusterView, NodeId, Role};
 use quorate_wire::v1::proxies_client::ProxiesClient;
 use quorate_wire::v1::proxy_view;
@@ -134,6 +134,13 @@ impl RemoteCluster {
 
     /// Returns the reason why this proxy cannot serve writes now, if there is one.
     pub(crate) fn problem(&self) -> Option<String> {
+        if self
+            .ports
+            .get()
+            .is_some_and(|ports| ports.drain().stage() >= DrainStage::PortsClosed)
+        {
+            return Some("the proxy is shutting down".to_owned());
+        }
         let view = self.view.borrow().clone();
         if view
             .primary

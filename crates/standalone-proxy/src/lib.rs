@@ -57,6 +57,7 @@ pub struct StandaloneProxy {
     /// The last address of the read-write port, as it was bound.
     pub read_write: Endpoint,
     cluster: Arc<RemoteCluster>,
+    port_tls: ApplicationPortTls,
     registry: Arc<Registry>,
     is_ready: Gauge,
     tasks: JoinSet<()>,
@@ -126,9 +127,10 @@ impl StandaloneProxy {
             config.dir,
         ));
         let (remote, read_write) = (cluster.clone(), ports[0].local.clone());
+        let served_tls = port_tls.clone();
         tasks.spawn(async move {
             refuse_until_connected(&remote, &mut ports).await;
-            let proxy = new_proxy(&remote, port_tls, metrics);
+            let proxy = new_proxy(&remote, served_tls, metrics);
             proxy.start_session_ids_at(random);
             let [read_write, read_only, split] = ports;
             tokio::join!(
@@ -140,6 +142,7 @@ impl StandaloneProxy {
         Ok(Self {
             read_write,
             cluster,
+            port_tls,
             registry: Arc::new(registry),
             is_ready,
             tasks,
@@ -150,6 +153,19 @@ impl StandaloneProxy {
     #[must_use]
     pub fn is_ready(&self) -> bool {
         self.cluster.problem().is_none()
+    }
+
+    /// Reads the certificates again, for new connections.
+    ///
+    /// # Errors
+    /// If a file is invalid. The previous certificates then stay in use.
+    pub fn reload_certificates(&self) -> Result<(), TlsError> {
+        self.cluster
+            .tls
+            .as_ref()
+            .map(ClusterTls::reload_in_proxy)
+            .transpose()?;
+        self.port_tls.reload()
     }
 
     /// Returns the routes for health checks and metrics.

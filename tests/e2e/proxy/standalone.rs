@@ -28,6 +28,7 @@ async fn session_survives_its_node_and_learns_its_insert_id() {
     ])
     .await;
 
+    proxy.signal(Signal::HUP);
     let mut root = cluster.node(primary).root().await;
     root.run_all(&["LOCK TABLES app.t WRITE"]).await;
     let lose_response = async {
