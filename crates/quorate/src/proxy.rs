@@ -80,6 +80,11 @@ async fn serve(config: ProxyConfig) -> anyhow::Result<()> {
     .flatten()
     {
         if let Endpoint::Unix(path) = address {
+            anyhow::ensure!(
+                path.parent().is_some_and(Path::is_dir),
+                "the directory of {} does not exist; create it, or change [listen]",
+                path.display()
+            );
             remove_stale_socket(path).await?;
             sockets.push(path);
         }

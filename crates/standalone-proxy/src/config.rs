@@ -51,7 +51,9 @@ fn addresses<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<Endpoint>, D::Er
     };
     let parse = |text: String| match text.starts_with('/') {
         true => Ok(Endpoint::Unix(text.into())),
-        false => text.parse().map_err(D::Error::custom),
+        false => text
+            .parse()
+            .map_err(|_| D::Error::custom("expected HOST:PORT, or the absolute path of a socket")),
     };
     texts.into_iter().map(parse).collect()
 }
@@ -77,6 +79,15 @@ impl ProxyConfig {
         if config.ca.is_none() && !config.nodes.values().all(Endpoint::is_local) {
             return Err(toml::de::Error::custom(
                 "nodes on other machines need `ca`, the cluster's ca.pem",
+            ));
+        }
+        let listen = &config.listen;
+        if listen.read_write.is_empty()
+            && listen.read_only.is_empty()
+            && listen.read_write_split.is_empty()
+        {
+            return Err(toml::de::Error::custom(
+                "[listen] has no port for clients; add read_write",
             ));
         }
         for path in [&mut config.cert, &mut config.key]

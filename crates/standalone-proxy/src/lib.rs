@@ -223,7 +223,7 @@ async fn refuse_until_connected(cluster: &RemoteCluster, ports: &mut [Listener])
         }
         while let Some(client) = clients.next().await {
             let text = format!(
-                "Quorate: the nodes must be running, be newer than 0.3.0 and have listen.proxies, but {}",
+                "Quorate: {}. Check that the nodes run, are newer than 0.3.0, and have listen.proxies at these addresses",
                 cluster.problem().unwrap_or_default()
             );
             if let Ok(client) = client {

@@ -118,7 +118,7 @@ fn write_members(dir: &Path, members: &BTreeMap<NodeId, Option<Endpoint>>) {
     if let Err(error) =
         quorate_mysqld::replace_file(dir, MEMBERS_FILE, "members.new", text.as_bytes())
     {
-        tracing::info!(%error, dir = %dir.display(), "failed to record the nodes; the next start uses only the configured ones");
+        tracing::warn!(%error, dir = %dir.display(), "failed to record the nodes; the next start uses only the configured ones");
     }
 }
 
@@ -139,7 +139,7 @@ async fn watch_node(cluster: Arc<RemoteCluster>, node: NodeId, configured: Optio
                     .is_some_and(|report| std::mem::take(&mut report.is_connected));
                 prefers_configured ^= !was_connected;
                 if reports.problems.insert(node, error.to_string()).is_none() {
-                    tracing::info!(%node, %address, %error, "node is unreachable");
+                    tracing::warn!(%node, %address, %error, "the proxy has no connection to a node");
                 }
             });
         }

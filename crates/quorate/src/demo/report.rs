@@ -179,7 +179,7 @@ pub(super) fn print_endpoints(args: &DemoArgs, balancer_port: u16, dir: &Path, h
     });
     println!("\nThe cluster is up. The read-write port of any node routes to the primary.");
     println!(
-        "127.0.0.1:{balancer_port} leads to that port of any working node, like a load balancer."
+        "127.0.0.1:{balancer_port} leads to that port of any working node, like a load balancer, or with --proxy to a standalone proxy."
     );
     println!("The split port sends reads to replicas and everything else to the primary.\n");
     let header = [
