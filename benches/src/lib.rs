@@ -12,6 +12,7 @@
 //! - A ratio only compares runs from the same invocation that were close together in time.
 
 mod chart;
+mod counts;
 mod cpu_groups;
 mod cpu_time;
 mod idle_pool;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::ValueEnum;
 use quorate_tests::{SysbenchReport, TrafficMode};
 
+use crate::counts::WorkCounts;
 use crate::cpu_time::CpuTimes;
 use crate::workload::Workload;
 
@@ -88,6 +89,7 @@ pub(crate) struct Measurement {
     pub(crate) catch_up_time: Duration,
     /// The CPU time of the run and of the catch-up.
     pub(crate) cpu: CpuTimes,
+    pub(crate) counts: WorkCounts,
 }
 
 impl Measurement {
@@ -98,6 +100,14 @@ impl Measurement {
             .duration
             .div_duration_f64(self.duration + self.catch_up_time);
         self.report.transactions_per_second * share
+    }
+
+    /// Returns the divisor of the counts: the transactions, or for an idle run its seconds.
+    pub(crate) fn units(&self) -> f64 {
+        match self.report.transactions {
+            0 => self.duration.as_secs_f64(),
+            count => count as f64,
+        }
     }
 
     pub(crate) fn p99_ms(&self) -> f64 {

@@ -12,6 +12,7 @@ use quorate_tests::{
 use tempfile::TempDir;
 use tokio::time::Instant;
 
+use crate::counts::CounterReading;
 use crate::cpu_time::{CpuTimes, MachineProcesses};
 use crate::mysql_replication::start_servers;
 use crate::preload::Environment;
@@ -33,6 +34,8 @@ pub(crate) struct SystemOptions {
     /// The path of `quorate`.
     pub(crate) binary: String,
     pub(crate) condition: Condition,
+    pub(crate) rate: u32,
+    pub(crate) accounts: u32,
     pub(crate) server_environment: Environment,
     pub(crate) client_environment: Environment,
 }
@@ -85,6 +88,7 @@ impl SystemUnderTest {
         let sysbench_for = async |port| {
             let mut sysbench = Sysbench::for_port(port).await;
             (sysbench.tables, sysbench.table_size) = (TABLES, TABLE_ROWS);
+            sysbench.limit_rate(options.rate);
             sysbench.environment.clone_from(&options.client_environment);
             if uses_tls {
                 sysbench.use_tls(&certs)?;
@@ -95,6 +99,15 @@ impl SystemUnderTest {
         let sysbench_via_replica = sysbench_for(layout.via_replica_port).await?;
         let mut sql = SqlClient::connect(layout.client_port).await?;
         sql.run(CREATE_BULK_TABLE).await?;
+        if options.accounts > 0 {
+            let names: Vec<_> = (0..options.accounts)
+                .map(|number| format!("unused{number}"))
+                .collect();
+            SqlClient::connect_root(&layout.sockets[0])
+                .await?
+                .run(&format!("CREATE USER {} ACCOUNT LOCK", names.join(",")))
+                .await?;
+        }
         if uses_tls {
             let mut root = SqlClient::connect_root(&layout.sockets[0]).await?;
             root.run("ALTER USER app REQUIRE SSL").await?;
@@ -131,6 +144,7 @@ impl SystemUnderTest {
         };
         sysbench.threads = workload.threads;
         let script = workload.install_script(self.dir.path())?;
+        let counted = self.read_counters().await?;
         let before = CpuTimes::read(self.machines())?;
         let running = sysbench.run(&script, duration, &self.dir.path().join("run.log"));
         let report = running.report(duration + Duration::from_secs(60)).await;
@@ -145,16 +159,23 @@ impl SystemUnderTest {
             duration,
             catch_up_time,
             cpu,
+            counts: self.read_counters().await?.since(&counted),
         })
+    }
+
+    async fn read_counters(&self) -> anyhow::Result<CounterReading> {
+        CounterReading::take(&self.layout.sockets[0], self.machines()[0].sidecar).await
     }
 
     async fn measure_idle(&self, duration: Duration) -> anyhow::Result<Measurement> {
         tokio::time::sleep(SETTLE_TIME).await;
+        let counted = self.read_counters().await?;
         let before = CpuTimes::read(self.machines())?;
         tokio::time::sleep(duration).await;
         Ok(Measurement {
             duration,
             cpu: CpuTimes::read(self.machines())? - before,
+            counts: self.read_counters().await?.since(&counted),
             ..Measurement::default()
         })
     }

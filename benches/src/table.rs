@@ -11,6 +11,21 @@ const LOAD_HEADER: &str = "| condition | workload | system | acknowledged/s | ap
 const IDLE_HEADER: &str = "| condition | workload | system | % of a core on the primary | % of a core in all | \
     Quorate / system |\n|---|---|---|--:|--:|---|\n";
 
+const COUNTS_HEADER: &str = "| condition | workload | system | statements | wake-ups | bytes written per byte |\n|---|---|---|--:|--:|--:|\n";
+
+/// Formats the work on the primary's machine per transaction, or per second if it is idle.
+pub(crate) fn format_counts(runs: &[BenchmarkRun]) -> String {
+    let cells = |case: &CaseResults<'_>, system| {
+        format!(
+            "{:.1} | {:.1} | {:.1}",
+            case.median(system, |it| it.counts.statements / it.units()),
+            case.median(system, |it| it.counts.wake_ups / it.units()),
+            case.median(system, |it| it.counts.write_factor),
+        )
+    };
+    COUNTS_HEADER.to_owned() + &rows_with(runs, cells, cells)
+}
+
 /// Formats one table for the runs with clients, and one for the idle runs.
 pub(crate) fn format_tables(runs: &[BenchmarkRun]) -> String {
     let (idle, loaded): (Vec<_>, Vec<_>) =
@@ -23,6 +38,12 @@ pub(crate) fn format_tables(runs: &[BenchmarkRun]) -> String {
 
 /// Formats a row for each condition, workload and system, with the medians over the rounds.
 pub(crate) fn format_rows(runs: &[BenchmarkRun]) -> String {
+    rows_with(runs, idle_cells, load_cells)
+}
+
+type FormatCells = fn(&CaseResults<'_>, ReplicationSetupKind) -> String;
+
+fn rows_with(runs: &[BenchmarkRun], idle_cells: FormatCells, load_cells: FormatCells) -> String {
     let mut text = String::new();
     for ((condition, workload), case) in group_by_case(runs) {
         let mut label = format!("{} | `{workload}`", name_of(condition));

@@ -55,6 +55,12 @@ struct Args {
     /// Duration of each sysbench run, in seconds.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..))]
     seconds: u64,
+    /// Transactions per second, or 0 for as many as possible. Wake-ups are comparable only at the same rate.
+    #[arg(long, default_value_t = 0)]
+    rate: u32,
+    /// Number of unused accounts to create.
+    #[arg(long, default_value_t = 0)]
+    accounts: u32,
     /// Number of times to start and measure each system. Four times as many halve the confidence interval.
     #[arg(long, default_value_t = 12)]
     rounds: usize,
@@ -135,7 +141,11 @@ async fn run_benchmark(args: &Args) -> anyhow::Result<()> {
             }
         }
     }
-    println!("\n{}", table::format_tables(&runs));
+    println!(
+        "\n{}\n{}",
+        table::format_tables(&runs),
+        table::format_counts(&runs)
+    );
     if let Some(file) = &args.chart {
         std::fs::write(file, chart::draw(&runs))
             .with_context(|| format!("failed to write the chart to {}", file.display()))?;
@@ -164,6 +174,8 @@ async fn measure_system(
         kind: system,
         binary: quorate_binary(program.as_deref())?,
         condition,
+        rate: args.rate,
+        accounts: args.accounts,
         server_environment: library.for_servers(sync_delay_us),
         client_environment: library.for_clients(),
     });

@@ -115,6 +115,11 @@ impl Sysbench {
         .await
     }
 
+    /// Starts this many transactions per second on average. 0 means as many as possible.
+    pub fn limit_rate(&mut self, rate: u32) {
+        self.connection_args.push(format!("--rate={rate}"));
+    }
+
     /// Makes sysbench connect with TLS. `certs` is a directory from `quorate certs`, to which this adds the file names
     /// that sysbench expects.
     ///
