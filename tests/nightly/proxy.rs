@@ -1,6 +1,7 @@
 //! Tests of the proxy's client ports: session migration, read/write splitting and read-only
 //! routing.
 
+mod account_cache;
 mod account_changes;
 mod bank;
 mod connectors;

@@ -55,8 +55,8 @@ pub(crate) fn standalone_statement(events: &[u8]) -> Option<QueryEvent<'_>> {
     // Skip the GTID event.
     next_event(&mut rest, ChecksumAlgorithm::Crc32).ok()?;
     let (event_type, body) = next_event(&mut rest, ChecksumAlgorithm::Crc32).ok()?;
-    // Fast path: most transactions start with `BEGIN`, followed by row events.
-    if event_type != EventType::QUERY || body.ends_with(b"BEGIN") {
+    // Fast path: most transactions start with `BEGIN`, followed by row events. A NUL precedes the text.
+    if event_type != EventType::QUERY || body.ends_with(b"\0BEGIN") {
         return None;
     }
     QueryEvent::parse_body(body).ok()

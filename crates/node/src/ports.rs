@@ -179,6 +179,7 @@ pub(crate) fn start_gate<N: Net, H: Host>(
             server_ipv6: config.serves_ipv6_clients().then_some(server_ipv6),
             accounts: Arc::new(MysqldAccountLister::new(
                 server.clone(),
+                context.serving.views.accounts.clone(),
                 server.variables.clone(),
             )),
         },

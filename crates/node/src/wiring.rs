@@ -106,7 +106,7 @@ pub(crate) fn start_components<N: Net, H: Host>(
     let contacts = PeerMessages::new(context, &reports);
     let gate = start_gate(context, server, contacts, throttle, listeners.gate, tasks);
     fresh_reads::start(context, server);
-    let accounts = LocalAccountLookup::new(server.clone());
+    let accounts = LocalAccountLookup::new(server.clone(), context.serving.views.accounts.clone());
     let alter = alter::start(context, server.clone(), tasks);
     let services = ProxyServices {
         accounts: &accounts,

@@ -3,6 +3,39 @@
 //! A user name and a password do not identify an account: it may have been dropped and created
 //! again, or the name may match an account for another host by now.
 
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// The longest time for which a lookup is reused, because a change without the binlog goes unnoticed.
+const LOOKUP_LIFETIME: Duration = Duration::from_secs(1);
+
+/// The state of a server's accounts at one moment. Take it before a lookup.
+#[derive(Clone, Copy, Debug)]
+pub struct AccountsVersion {
+    change_count: u64,
+    taken_at: Instant,
+}
+
+impl AccountsVersion {
+    #[must_use]
+    pub fn now(change_count: u64) -> Self {
+        Self {
+            change_count,
+            taken_at: Instant::now(),
+        }
+    }
+
+    /// Returns whether a lookup that began at `earlier` may be reused. `None` means that a change was in progress.
+    #[must_use]
+    pub fn is_unchanged(earlier: Option<Self>, now: Option<Self>) -> bool {
+        earlier.zip(now).is_some_and(|(earlier, now)| {
+            earlier.change_count == now.change_count
+                && now.taken_at < earlier.taken_at + LOOKUP_LIFETIME
+        })
+    }
+}
+
 /// The properties of an account that stay the same for as long as its sessions may migrate.
 ///
 /// A node of an older version reports only the hashes, and leaves the other fields empty.

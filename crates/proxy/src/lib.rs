@@ -53,7 +53,7 @@ mod standalone;
 mod traits;
 
 pub use crate::backend::proxy::{Proxy, ProxyDependencies, ProxyHandle, ProxySettings};
-pub use account_snapshot::AccountSnapshot;
+pub use account_snapshot::{AccountSnapshot, AccountsVersion};
 pub use backend::clone_tunnel::{CloneTunnel, CloneTunnelError};
 pub use backend::dial::GateAddressResolver;
 pub use backend::drain::{DrainStage, PortDrain};

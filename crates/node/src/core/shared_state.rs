@@ -4,6 +4,7 @@
 //! a job. The owner of a value publishes it on a watch channel here, and the status output and
 //! other components read it.
 
+pub(crate) mod account_changes;
 pub(crate) mod applier_barrier;
 pub(crate) mod data_disk;
 pub(crate) mod feed_pause;

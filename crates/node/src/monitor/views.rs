@@ -163,6 +163,10 @@ impl<N: Net, H: Host> PeriodicCheck<N, H> for ViewCacheRefresh<H> {
             // A copy of the generator, so the first version is the same in every run.
             let mut random = context.random;
             views.invalidate(random.next_u64() >> 1);
+        } else if process.is_some() {
+            views
+                .accounts
+                .on_executed(&context.shared.health().executed);
         }
         let is_due = is_new || views.is_stale(&context.shared.health().executed);
         if self.has_server != process.is_some() {

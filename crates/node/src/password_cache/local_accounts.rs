@@ -5,11 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_mysqld::{AdminSession, AdminSessionError, ClientAccount, ClientHost, UserAccounts};
+use quorate_proxy::AccountsVersion;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
 use crate::core::server::ServerHandle;
 use crate::core::server::connector::ServerAccessError;
+use crate::core::shared_state::account_changes::AccountChanges;
 
 /// Timeout for an account lookup. A running account change blocks all lookups.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -38,6 +40,7 @@ pub(crate) enum LocalAccountLookupError {
 #[derive(Clone)]
 pub(crate) struct LocalAccountLookup {
     server: Arc<dyn ServerHandle>,
+    changes: Arc<AccountChanges>,
     /// Locked during a query.
     state: Arc<Mutex<LookupState>>,
 }
@@ -47,16 +50,20 @@ struct LookupState {
     /// A dedicated session, so that lookups never block the node's other queries.
     session: Option<AdminSession>,
     /// The last result for each user name, and when its query began.
-    recent: BTreeMap<(String, LookupTiming), (Instant, UserAccounts)>,
+    recent: BTreeMap<(String, LookupTiming), (Instant, Option<AccountsVersion>, UserAccounts)>,
 }
 
 impl LocalAccountLookup {
-    pub(crate) fn new(server: Arc<dyn ServerHandle>) -> Self {
+    pub(crate) fn new(server: Arc<dyn ServerHandle>, changes: Arc<AccountChanges>) -> Self {
         let state = Arc::default();
-        Self { server, state }
+        Self {
+            server,
+            changes,
+            state,
+        }
     }
 
-    /// Returns the account as of some time after the call. Concurrent callers with the same user
+    /// Returns the account with all logged changes before the call. Concurrent callers with the same user
     /// name share a query that began after their calls, whatever their client's address and node.
     pub(crate) async fn find(
         &self,
@@ -66,8 +73,13 @@ impl LocalAccountLookup {
     ) -> Result<ClientAccount, LocalAccountLookupError> {
         let (called_at, key) = (Instant::now(), (user.to_owned(), timing));
         let mut state = self.state.lock().await;
-        if let Some((started_at, accounts)) = state.recent.get(&key)
-            && *started_at > called_at
+        // An outdated result after a login grants nothing: the session then fails to log in to any other server.
+        let version = self
+            .changes
+            .version()
+            .filter(|_| timing == LookupTiming::AfterLogin);
+        if let Some((started_at, earlier, accounts)) = state.recent.get(&key)
+            && (*started_at > called_at || AccountsVersion::is_unchanged(*earlier, version))
         {
             return Ok(accounts.for_client(host));
         }
@@ -80,7 +92,7 @@ impl LocalAccountLookup {
         if state.recent.len() >= RECENT_RESULTS_MAX {
             state.recent.clear();
         }
-        state.recent.insert(key, (started_at, accounts));
+        state.recent.insert(key, (started_at, version, accounts));
         Ok(account)
     }
 }

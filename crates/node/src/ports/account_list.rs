@@ -8,12 +8,14 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use quorate_mysqld::AdminSession;
 use quorate_proxy::AccountLister;
+use quorate_proxy::AccountsVersion;
 use quorate_types::error_chain;
 use tokio::sync::Mutex;
 
 use crate::core::server::ServerHandle;
 use crate::core::server::connector::{ServerAccessError, with_timeout};
 use crate::core::server::variables::ServerVariables;
+use crate::core::shared_state::account_changes::AccountChanges;
 
 /// Timeout for listing the accounts. A running account change blocks the query.
 const LIST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -21,15 +23,21 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Lists the accounts of the local mysqld.
 pub(crate) struct MysqldAccountLister {
     server: Arc<dyn ServerHandle>,
+    changes: Arc<AccountChanges>,
     variables: ServerVariables,
     /// A dedicated session, so that a blocked query never delays the closing of the gate.
     session: Mutex<Option<AdminSession>>,
 }
 
 impl MysqldAccountLister {
-    pub(crate) fn new(server: Arc<dyn ServerHandle>, variables: ServerVariables) -> Self {
+    pub(crate) fn new(
+        server: Arc<dyn ServerHandle>,
+        changes: Arc<AccountChanges>,
+        variables: ServerVariables,
+    ) -> Self {
         Self {
             server,
+            changes,
             variables,
             session: Mutex::default(),
         }
@@ -53,6 +61,10 @@ impl MysqldAccountLister {
 }
 
 impl AccountLister for MysqldAccountLister {
+    fn version(&self) -> Option<AccountsVersion> {
+        self.changes.version()
+    }
+
     fn list_accounts(&self) -> BoxFuture<'_, io::Result<Vec<(String, String)>>> {
         async move {
             if self.variables.get("skip_name_resolve").as_deref() == Some("OFF") {

@@ -42,6 +42,11 @@ pub trait AccountLister: Send + Sync + 'static {
     /// Returns the user name and host of every account, including locked ones, as of some time after
     /// the call. Fails if mysqld also matches hosts by name. Cancellation safe.
     fn list_accounts(&self) -> BoxFuture<'_, std::io::Result<Vec<(String, String)>>>;
+
+    /// Returns `None` while the accounts may be changing.
+    fn version(&self) -> Option<crate::AccountsVersion> {
+        None
+    }
 }
 
 /// How a gate applies the host part of accounts to clients.

@@ -65,7 +65,7 @@ impl MysqldConnector {
         {
             return Ok((server, None));
         }
-        let accounts = self.accounts.current().await?;
+        let accounts = self.accounts.recent().await?;
         let substitution = self.choose_substitute(&accounts, hello.client);
         let source = BindAddress::Local(substitution.source);
         let server = self.connect_from(source).await?;

@@ -80,6 +80,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         let session = state.session().await?;
         let reload = async {
             let reload = timeout(PROMOTION_STEP_TIMEOUT, session.reload_accounts()).await;
+            self.context.serving.views.accounts.on_reloaded();
             Ok(reload.map_err(|_| step_timeout("reloading the accounts"))??)
         };
         let (capture, (), ()) = tokio::try_join!(

@@ -5,13 +5,14 @@
 //! session.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
-use quorate_binlog::{stored_program_ddl_text, view_ddl_text};
+use quorate_binlog::{origin_of_statement, stored_program_ddl_text, view_ddl_text};
 use quorate_proxy::{ServerDependentViewNames, ViewDefinition};
 use quorate_types::{Gtid, GtidSet};
 use tokio::sync::watch;
 
+use crate::core::shared_state::account_changes::AccountChanges;
 use crate::core::shared_state::stored_programs::StoredProgramCache;
 use crate::lock::lock;
 
@@ -22,6 +23,7 @@ pub(crate) struct SqlViewCache {
     /// creates that view.
     pub(crate) names_added: watch::Sender<u64>,
     pub(crate) programs: StoredProgramCache,
+    pub(crate) accounts: Arc<AccountChanges>,
 }
 
 #[derive(Debug, Default)]
@@ -39,6 +41,9 @@ impl SqlViewCache {
     /// Records any view or routine that a transaction creates. Must be called before mysqld
     /// receives the transaction.
     pub(crate) fn record_transaction(&self, gtid: Gtid, events: &[u8]) {
+        if origin_of_statement(events).is_some() {
+            self.accounts.record(gtid);
+        }
         let (view, routine) = (view_ddl_text(events), stored_program_ddl_text(events));
         if view.is_none() && routine.is_none() {
             return;
@@ -87,6 +92,7 @@ impl SqlViewCache {
     /// Invalidates the cache, because a new mysqld process may have different views. `version` is
     /// the first version number, chosen so that it differs from those of earlier node processes.
     pub(crate) fn invalidate(&self, version: u64) {
+        self.accounts.on_new_process();
         let mut state = lock(&self.state);
         if state.listed.take().is_some() || state.version == 0 {
             state.version = state.version.max(version);

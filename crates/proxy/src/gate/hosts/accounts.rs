@@ -13,6 +13,7 @@ use quorate_mysql_wire::HostPattern;
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
+use crate::AccountsVersion;
 use crate::gate::dependencies::AccountLister;
 
 /// The maximum length of a user name in characters.
@@ -123,8 +124,8 @@ fn is_plain(byte: &u8) -> bool {
 pub(super) struct AccountCache {
     lister: Arc<dyn AccountLister>,
     latest: watch::Sender<Arc<AccountHosts>>,
-    /// When the latest successful listing began. Locked during a listing.
-    listed_at: Mutex<Option<Instant>>,
+    /// When the latest successful listing began, and the version at that time. Locked during a listing.
+    last_start: Mutex<Option<(Instant, Option<AccountsVersion>)>>,
 }
 
 impl AccountCache {
@@ -132,21 +133,33 @@ impl AccountCache {
         Self {
             lister,
             latest: watch::Sender::default(),
-            listed_at: Mutex::default(),
+            last_start: Mutex::default(),
         }
     }
 
     /// Returns the accounts as of some time after the call. Concurrent callers share a listing that
     /// began after their calls.
     pub(super) async fn current(&self) -> Result<Arc<AccountHosts>> {
+        self.list(false).await
+    }
+
+    /// Like [`Self::current`], but may miss a change of the last second that bypassed the binlog.
+    pub(super) async fn recent(&self) -> Result<Arc<AccountHosts>> {
+        self.list(true).await
+    }
+
+    async fn list(&self, may_reuse: bool) -> Result<Arc<AccountHosts>> {
         let called_at = Instant::now();
-        let mut listed_at = self.listed_at.lock().await;
-        if listed_at.is_none_or(|listed_at| listed_at <= called_at) {
-            let started_at = Instant::now();
+        let mut last_start = self.last_start.lock().await;
+        if last_start.is_none_or(|(at, version)| {
+            at <= called_at
+                && !(may_reuse && AccountsVersion::is_unchanged(version, self.lister.version()))
+        }) {
+            let start = (Instant::now(), self.lister.version());
             let listed = Arc::new(AccountHosts::new(self.lister.list_accounts().await?));
             self.latest
                 .send_if_modified(|latest| std::mem::replace(latest, listed) != *latest);
-            *listed_at = Some(started_at);
+            *last_start = Some(start);
         }
         Ok(self.latest.borrow().clone())
     }
