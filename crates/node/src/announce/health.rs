@@ -130,12 +130,11 @@ impl ProbeHandler for HealthProbeEvaluator {
 
 impl HealthProbeEvaluator {
     async fn track_leader_contact(self: Arc<Self>) {
-        let mut ticker = tokio::time::interval(POLL_INTERVAL);
         loop {
-            ticker.tick().await;
             if self.context.participation.has_leader_contact() {
                 *lock(&self.leader_contact_at) = Some(Instant::now());
             }
+            self.context.clock.sleep_aligned(POLL_INTERVAL).await;
         }
     }
 

@@ -144,7 +144,7 @@ impl<N: Net, H: Host> SettingsSynchronizer<N, H> {
         loop {
             let at_barrier = barrier.borrow_and_update().is_some();
             let request = tokio::select! {
-                () = tokio::time::sleep(if at_barrier { BARRIER_POLL_INTERVAL } else { POLL_INTERVAL }) => None,
+                () = self.context.clock.sleep_aligned(if at_barrier { BARRIER_POLL_INTERVAL } else { POLL_INTERVAL }) => None,
                 Ok(()) = running.changed() => None,
                 Ok(()) = barrier.changed() => None,
                 Some(request) = requests.recv() => Some(request),

@@ -60,7 +60,7 @@ impl ConsistencyChecker {
                 true => FAST_POLL_INTERVAL,
                 false => POLL_INTERVAL,
             };
-            tokio::time::sleep(interval).await;
+            self.context.clock.sleep_aligned(interval).await;
             match self.serving_epoch() {
                 Ok(epoch) => {
                     if let Err(error) = self.run_ddl_check_step(epoch, &mut state).await {

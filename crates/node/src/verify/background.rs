@@ -44,7 +44,7 @@ impl ConsistencyChecker {
     pub(super) async fn check_in_background(self) {
         let mut serving = self.context.serving.serving_epoch();
         loop {
-            sleep(POLL_INTERVAL).await;
+            self.context.clock.sleep_aligned(POLL_INTERVAL).await;
             let Ok(epoch) = self.serving_epoch() else {
                 continue;
             };
@@ -307,7 +307,7 @@ impl BackgroundConsistencyCheck<'_> {
 /// Keeps the metric for the time since the last complete pass up to date, on every node.
 pub(super) async fn report_pass_age(context: Arc<NodeContext>) {
     loop {
-        sleep(POLL_INTERVAL).await;
+        context.clock.sleep_aligned(POLL_INTERVAL).await;
         let since_ms = context
             .shared
             .pending_checks

@@ -7,6 +7,7 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
 use quorate_net::{BoxIo, ClusterTls};
 use quorate_types::{Epoch, NodeId, Rule, error_chain};
+use tokio::sync::Notify;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -69,6 +70,7 @@ pub(super) struct AdmissionControl {
     closed: Mutex<Option<ClosedEpoch>>,
     /// The latest result of [`RoleWatch::may_serve_reads`], shared by all sessions.
     can_serve_reads: watch::Sender<bool>,
+    new_reader: Notify,
 }
 
 impl AdmissionControl {
@@ -78,6 +80,7 @@ impl AdmissionControl {
             paused_epoch: watch::Sender::default(),
             orphans: OrphanedSessions::new(parts.role.clone(), parts.server_sessions.clone()),
             closed: Mutex::default(),
+            new_reader: Notify::new(),
             can_serve_reads: watch::Sender::new(parts.role.may_serve_reads()),
             parts,
         }
@@ -270,6 +273,7 @@ impl AdmissionControl {
             }
             AdmittedSessionKind::Replica => {
                 let mut is_healthy = self.can_serve_reads.subscribe();
+                self.new_reader.notify_one();
                 let _ = is_healthy.wait_for(|is_healthy| !is_healthy).await;
                 None
             }
@@ -286,6 +290,9 @@ impl AdmissionControl {
     /// is dropped.
     pub(super) async fn poll_read_health(&self) {
         loop {
+            if self.can_serve_reads.is_closed() {
+                self.new_reader.notified().await;
+            }
             self.set_can_serve_reads(self.is_valid(AdmittedSessionKind::Replica));
             sleep(POLL_INTERVAL).await;
         }

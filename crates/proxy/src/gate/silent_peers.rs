@@ -12,6 +12,7 @@ use std::time::Duration;
 use quorate_net::BoxIo;
 use quorate_types::NodeId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::Notify;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -112,6 +113,7 @@ struct WatchedPeer {
 pub(super) struct SilentPeerDetector {
     parts: Arc<GateDependencies>,
     peers: Mutex<BTreeMap<NodeId, WatchedPeer>>,
+    new_session: Notify,
 }
 
 impl SilentPeerDetector {
@@ -119,6 +121,7 @@ impl SilentPeerDetector {
         Self {
             parts,
             peers: Mutex::default(),
+            new_session: Notify::new(),
         }
     }
 
@@ -127,12 +130,16 @@ impl SilentPeerDetector {
         let mut peers = locked(&self.peers);
         let activity = &peers.entry(node).or_default().activity;
         activity.record();
+        self.new_session.notify_one();
         Arc::clone(activity)
     }
 
     /// Polls the signs of life until the future is dropped.
     pub(super) async fn run(&self) {
         loop {
+            if locked(&self.peers).is_empty() {
+                self.new_session.notified().await;
+            }
             sleep(POLL_INTERVAL).await;
             locked(&self.peers).retain(|node, peer| self.poll(*node, peer));
         }

@@ -249,7 +249,7 @@ impl ClonePermitManager {
     /// Periodically revokes the clone permit if its holder has been replaced or makes no progress.
     async fn run(self: Arc<Self>) {
         loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
+            self.context.clock.sleep_aligned(POLL_INTERVAL).await;
             let Some(leadership) = LeaderHandle::current(self.context.consensus()) else {
                 // Progress reports go to the current leader. If this node is elected, the holder
                 // gets a full timeout again.

@@ -401,7 +401,7 @@ impl MembershipController {
     /// Periodically finishes interrupted membership changes while this node is the Raft leader.
     async fn run(self: Arc<Self>) {
         loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
+            self.context.clock.sleep_aligned(POLL_INTERVAL).await;
             if LeaderHandle::current(self.context.consensus()).is_none() {
                 continue;
             }

@@ -131,12 +131,14 @@ impl LogRetentionTask {
         loop {
             let is_near_budget =
                 self.context.shared.log.borrow().bytes >= self.config().budget_bytes / 2;
-            tokio::time::sleep(if is_near_budget {
-                FAST_POLL_INTERVAL
-            } else {
-                POLL_INTERVAL
-            })
-            .await;
+            self.context
+                .clock
+                .sleep_aligned(if is_near_budget {
+                    FAST_POLL_INTERVAL
+                } else {
+                    POLL_INTERVAL
+                })
+                .await;
             let now_ms = initial_clock_ms + started_at.elapsed().as_millis() as u64;
             if consensus
                 .sample_log_size(now_ms, self.spacing())

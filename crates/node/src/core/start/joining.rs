@@ -59,12 +59,14 @@ impl ClusterJoinTask {
         let mut heard_at = Instant::now();
         loop {
             let removed = self.context.participation.is_removed();
-            tokio::time::sleep(if removed {
-                REMOVED_POLL_INTERVAL
-            } else {
-                POLL_INTERVAL
-            })
-            .await;
+            self.context
+                .clock
+                .sleep_aligned(if removed {
+                    REMOVED_POLL_INTERVAL
+                } else {
+                    POLL_INTERVAL
+                })
+                .await;
             let member = self.member();
             let view = self.context.raft_view();
             if view.is_leader || self.context.participation.has_leader_contact() {

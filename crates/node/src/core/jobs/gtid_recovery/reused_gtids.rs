@@ -36,7 +36,7 @@ pub(crate) async fn watch<N: Net, H: Host>(
     // The process whose marker is known to list no missing GTIDs.
     let mut cleared = None;
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        context.clock.sleep_aligned(POLL_INTERVAL).await;
         let process = server.ready_process();
         let is_replica = context.phase() == MysqldLifecycleState::Replica;
         if process.is_none() || !is_replica || is_same_process(cleared.as_ref(), process.as_ref()) {
