@@ -8,7 +8,7 @@ use bytes::{BufMut, Bytes};
 use quorate_mysql_wire::{
     CACHING_SHA2, Credential, HandshakeResponse, PacketStream, log_in_as_client,
 };
-use quorate_net::{Endpoint, Net, TokioNet};
+use quorate_net::{BindAddress, Endpoint, Net, TokioNet};
 use quorate_types::Secret;
 
 use crate::response::{ColumnDefinition, MORE_RESULTS, PacketReader, Response};
@@ -57,6 +57,16 @@ impl RawClient {
     /// Connects to `port` on the loopback interface and logs in.
     pub(crate) async fn connect(
         port: u16,
+        account: (&str, &str),
+        database: &str,
+        capabilities: u32,
+    ) -> Result<Self, String> {
+        Self::connect_from(None, port, account, database, capabilities).await
+    }
+
+    pub(crate) async fn connect_from(
+        source: Option<std::net::IpAddr>,
+        port: u16,
         (user, password): (&str, &str),
         database: &str,
         capabilities: u32,
@@ -72,7 +82,11 @@ impl RawClient {
         };
         let open = async {
             let to = Endpoint::Tcp(format!("127.0.0.1:{port}"));
-            let io = TokioNet.connect(&to).await.map_err(|e| e.to_string())?;
+            let io = match source {
+                Some(source) => TokioNet.connect_from(BindAddress::Local(source), &to).await,
+                None => TokioNet.connect(&to).await,
+            };
+            let io = io.map_err(|e| e.to_string())?;
             let opened = log_in_as_client(
                 io,
                 &login,

@@ -233,9 +233,12 @@ impl Testbed {
         globals: Option<GlobalChange>,
     ) -> Result<Vec<RawClient>, String> {
         let port = self.reference.port;
+        // Errors name the client's address, and a proxy on loopback has this one.
+        let source = self.proxy.as_ref().map(|_| [127, 254, 254, 254].into());
         let clients = scripts.iter().enumerate().map(async |(slot, script)| {
             let schema = format!("north{slot}");
-            RawClient::connect(port, SESSION_ACCOUNT, &schema, script.capabilities).await
+            RawClient::connect_from(source, port, SESSION_ACCOUNT, &schema, script.capabilities)
+                .await
         });
         let clients = try_join_all(clients).await?;
         if let Some(globals) = globals {
