@@ -12,6 +12,7 @@ mod flush;
 mod frame;
 mod headroom;
 mod journal;
+mod large_values;
 mod meta_tree;
 mod overlay;
 mod reader;

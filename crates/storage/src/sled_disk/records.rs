@@ -11,6 +11,7 @@ use super::frame::{
     self, ChecksumVerifiedValue, Corruption, StoredValueKind, decode_value, parse_record_key,
     record_key,
 };
+use super::large_values::insert_large_values;
 use crate::EncodedLogRecord;
 
 /// The size at which a write is split into several sled batches, which are applied in order.
@@ -52,7 +53,11 @@ impl LogRecordTree {
             .iter()
             .map(|(key, value)| (*key, value.len()))
             .collect();
-        apply_in_batches(&self.tree, values)?;
+        if self.packed {
+            insert_large_values(&self.tree, values)?;
+        } else {
+            apply_in_batches(&self.tree, values)?;
+        }
         for (key, bytes) in written {
             self.touch_cache(&key, bytes)?;
         }

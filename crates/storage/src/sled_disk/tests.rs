@@ -63,3 +63,23 @@ fn readers_miss_nothing_while_the_journal_is_reused() {
     let disk = SledDisk::open(dir.path(), &SledOptions::default()).unwrap();
     assert_has_records(&disk, 800);
 }
+
+#[test]
+fn sled_writes_a_bulk_load_about_once() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut disk = SledDisk::open(dir.path(), &SledOptions::default()).unwrap();
+    // This fits into one segment, so sled reuses no space, and the size of its file is the amount written.
+    let (groups, count) = (3, 48);
+    for first in (1..).step_by(count as usize).take(groups as usize) {
+        disk.write(vec![Write::Append(records(
+            first..first + count,
+            RECORD_BYTES,
+        ))])
+        .unwrap();
+        disk.sync().unwrap();
+    }
+    let written = dir.path().join("db").metadata().unwrap().len();
+    let factor = written as f64 / (groups * count * RECORD_BYTES as u64) as f64;
+    assert!((1.0..1.4).contains(&factor), "{factor}");
+    assert_has_records(&disk, groups * count);
+}
