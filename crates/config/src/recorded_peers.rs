@@ -1,6 +1,6 @@
 //! The members that a node last knew of, kept outside its Raft directory.
 //!
-//! Nobody has to edit `[peers]` when nodes are replaced, so it may list none that still exists. A node that has lost its
+//! `[peers]` need not be updated when nodes are replaced, so all its entries can be outdated. A node that has lost its
 //! Raft log finds the cluster through this file.
 
 use std::collections::BTreeMap;

@@ -52,7 +52,7 @@ pub(super) async fn handle(
         }
     }
     if request.restarts_from == Some(reply.start_counter) && reply.problems.is_empty() {
-        // Of two nodes that make their claims before they ask, at least one sees the other's.
+        // Register this restart before checking the other nodes, so that one of two simultaneous requests sees the conflict.
         let claim = features.restart_claims.subscribe();
         reply.problems.extend(find_other_restart(context).await?);
         context.shared.status_refresh.wait().await;
