@@ -6,5 +6,5 @@ mod full_disk;
 mod mixed_load;
 mod object_store;
 mod point_in_time;
-mod put_back;
+mod restore_rows;
 mod source_promotion;

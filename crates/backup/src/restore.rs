@@ -111,7 +111,7 @@ pub async fn run(args: &RestoreArgs) -> anyhow::Result<()> {
     completed.work_dir.finish(&out)?;
     let restored = completed.data;
     eprintln!(
-        "Restored the data to {}. Query it with `quorate sql --restored`, and copy rows with `quorate put-back`. \
+        "Restored the data to {}. Query it with `quorate sql --restored`, and copy rows with `quorate restore-rows`. \
          To bootstrap a cluster from it, it must be mysql/ in the `dir` \
          of the first node. Start that node with --bootstrap, unless it runs the container image",
         out.display()

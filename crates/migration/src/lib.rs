@@ -1,11 +1,11 @@
 //! Live migration: the initial copy of an external MySQL server, and the `quorate follow` commands.
 //!
 //! The replication from the source runs on the primary, so it is in the node's `follow` module.
-//! `put_back` copies rows from a restore with the exact literals of the initial copy.
+//! `restore_rows` copies rows from a restore with the exact literals of the initial copy.
 
 pub mod follow;
 mod initial_copy;
-pub mod put_back;
+pub mod restore_rows;
 
 pub use initial_copy::{
     CopyProgress, InitialCopyError, InitialCopyOptions, InitialCopyReport, PARTIAL_COPY_SCHEMA,

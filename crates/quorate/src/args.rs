@@ -31,9 +31,9 @@ use crate::node::NodeArgs;
 use crate::outcome::CommitStatusLookupArgs;
 use crate::passwords::PasswordsCommand;
 use crate::proxy::ProxyArgs;
-use crate::put_back::PutBackArgs;
 use crate::recover::RecoverArgs;
 use crate::restart::RestartArgs;
+use crate::restore_rows::RestoreRowsArgs;
 use crate::settings::SettingsCommand;
 use crate::sql::SqlArgs;
 use crate::status::StatusArgs;
@@ -111,7 +111,7 @@ pub(crate) enum Command {
     Backup(Box<BackupArgs>),
     Archive(ArchiveArgs),
     Restore(RestoreArgs),
-    PutBack(PutBackArgs),
+    RestoreRows(RestoreRowsArgs),
     Load(DumpImportArgs),
     Drill(DrillArgs),
     Mysqld(MysqldArgs),

@@ -32,9 +32,9 @@ mod node;
 mod outcome;
 mod passwords;
 mod proxy;
-mod put_back;
 mod recover;
 mod restart;
+mod restore_rows;
 mod settings;
 mod sql;
 mod status;
@@ -111,7 +111,7 @@ fn execute(command: Command) -> anyhow::Result<()> {
         Command::Archive(args) => block_on(archive::run(&args)),
         Command::Load(args) => block_on(load::run(&args)),
         Command::Restore(args) => block_on(restore::run(&args)),
-        Command::PutBack(args) => block_on(put_back::run(&args)),
+        Command::RestoreRows(args) => block_on(restore_rows::run(&args)),
         Command::Drill(args) => block_on(drill::run(&args)),
         Command::ExecServer { words } => {
             Err(quorate_mysqld::exec_server(words)).context("failed to execute mysqld")

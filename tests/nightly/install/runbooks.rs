@@ -205,7 +205,7 @@ async fn demo_runbooks_run_as_written() {
         operator.network.run_on(ADMIN_HOST, &commands)
     };
     let read_rows = format!("./mysql -N -e '{ALL_CUSTOMERS}'");
-    for title in ["Take a backup, and make a mistake", "Put the rows back"] {
+    for title in ["Take a backup, and make a mistake", "Restore the rows"] {
         operator.follow(&steps(REHEARSALS, title, true)).await;
     }
     assert_eq!(in_demo(&operator, &read_rows), "Ada\n");

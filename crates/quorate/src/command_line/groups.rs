@@ -28,7 +28,12 @@ pub(super) const GROUPS: &[(&str, &[&str])] = &[
     (
         "Backup and recovery",
         &[
-            "backup", "archive", "restore", "put-back", "recover", "tool",
+            "backup",
+            "archive",
+            "restore",
+            "restore-rows",
+            "recover",
+            "tool",
         ],
     ),
     ("Migration", &["load", "follow"]),

@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use quorate_mysql_wire::Row;
 
 use super::columns::RestoredColumns;
-use super::{PutBackOptions, PutBackReport};
+use super::{RestoreRowsOptions, RestoreRowsReport};
 use crate::initial_copy::connection::CopyConnection;
 
 const ER_DUP_ENTRY: u16 = 1062;
@@ -19,7 +19,7 @@ type RowPair<'r> = (&'r Row, Option<Row>);
 pub(super) struct BatchWriter<'a> {
     pub(super) live: CopyConnection,
     pub(super) columns: RestoredColumns,
-    pub(super) options: &'a PutBackOptions,
+    pub(super) options: &'a RestoreRowsOptions,
 }
 
 impl BatchWriter<'_> {
@@ -27,7 +27,7 @@ impl BatchWriter<'_> {
     pub(super) async fn apply(
         &mut self,
         batch: &[Row],
-        report: &mut PutBackReport,
+        report: &mut RestoreRowsReport,
     ) -> anyhow::Result<()> {
         let inserts = self.options.revert.is_empty();
         let filter = self
@@ -91,7 +91,7 @@ impl BatchWriter<'_> {
             Err(error) if error.has_code(&[ER_DUP_ENTRY]) => Err(error)
                 .context("a newer row has the same unique value; exclude the old one with --where"),
             Err(error) if error.has_code(&[ER_NO_REFERENCED_ROW]) => Err(error)
-                .context("put back the parent rows first, or pass --skip-foreign-key-checks"),
+                .context("restore the parent rows first, or pass --skip-foreign-key-checks"),
             Err(error) if error.has_code(&[ER_READ_ONLY]) => {
                 Err(error).context("--write must be a read-write port")
             }

@@ -26,9 +26,9 @@ const BATCH_BYTES: usize = 256 << 10;
 const ER_BAD_DB: u16 = 1049;
 const ER_NO_SUCH_TABLE: u16 = 1146;
 
-// The rows to put back, and how.
+// The rows to restore, and how.
 #[derive(Debug, clap::Args)]
-pub struct PutBackOptions {
+pub struct RestoreRowsOptions {
     /// The table, which needs a primary key. It is created if it was dropped.
     #[arg(long, value_name = "DATABASE.TABLE")]
     pub table: TableName,
@@ -57,9 +57,9 @@ pub struct PutBackOptions {
     pub yes: bool,
 }
 
-/// The result of `quorate put-back`.
+/// The result of `quorate restore-rows`.
 #[derive(Debug, Default, Serialize)]
-pub struct PutBackReport {
+pub struct RestoreRowsReport {
     /// The restored rows that match the condition.
     pub restored_rows: u64,
     /// The rows that are missing from the live table, or whose reverted columns differ there.
@@ -71,11 +71,11 @@ pub struct PutBackReport {
     pub warnings: Vec<String>,
 }
 
-pub async fn put_back(
-    options: &PutBackOptions,
+pub async fn restore_rows(
+    options: &RestoreRowsOptions,
     restored: &SessionFactory,
     live: &SessionFactory,
-) -> anyhow::Result<PutBackReport> {
+) -> anyhow::Result<RestoreRowsReport> {
     let mut restored = CopyConnection::open(restored, "restored").await?;
     let mut live = CopyConnection::open(live, "live").await?;
     // Without gap locks, the application's inserts never wait.
@@ -101,9 +101,9 @@ pub async fn put_back(
             .ensure_unchanged(&mut live, options.revert.is_empty())
             .await?;
     }
-    let report = PutBackReport {
+    let report = RestoreRowsReport {
         warnings: warnings(&mut restored, &mut live, options, exists).await?,
-        ..PutBackReport::default()
+        ..RestoreRowsReport::default()
     };
     for warning in &report.warnings {
         eprintln!("warning: {warning}");
@@ -130,8 +130,8 @@ async fn copy_rows(
     mut restored: CopyConnection,
     mut writer: BatchWriter<'_>,
     exists: bool,
-    mut report: PutBackReport,
-) -> anyhow::Result<PutBackReport> {
+    mut report: RestoreRowsReport,
+) -> anyhow::Result<RestoreRowsReport> {
     let (action, options) = ("read the rows", writer.options);
     let condition = options.condition.as_deref().unwrap_or("TRUE");
     restored
@@ -217,7 +217,7 @@ async fn create(
 async fn warnings(
     restored: &mut CopyConnection,
     live: &mut CopyConnection,
-    options: &PutBackOptions,
+    options: &RestoreRowsOptions,
     exists: bool,
 ) -> anyhow::Result<Vec<String>> {
     let (schema, name) = (quote(&options.table.schema), quote(&options.table.name));
@@ -278,7 +278,7 @@ async fn warnings(
                 ", with --revert"
             };
             warnings.push(format!(
-                "{schema}.{child} has ON DELETE {rule}; put its rows back next{how}"
+                "{schema}.{child} has ON DELETE {rule}; restore its rows next{how}"
             ));
         }
     }

@@ -88,7 +88,7 @@ async fn rows_return_with_their_exact_values() {
     );
     std::fs::write(&password, "secret").unwrap();
     let dir = temp.path();
-    let cluster = Cluster::start("put-back", BINARY, ClusterOptions::default()).await;
+    let cluster = Cluster::start("restore-rows", BINARY, ClusterOptions::default()).await;
     let node = cluster.node(cluster.wait_for_primary(TIMEOUT).await);
     let archiver = Archiver::start(BINARY, &cluster, &dir.join("store"));
     let address = format!("--addr 127.0.0.1:{}", node.ports.grpc);
@@ -105,8 +105,17 @@ async fn rows_return_with_their_exact_values() {
         node.ports.read_write,
         password.path().display()
     );
-    let put_back = |args| run(dir, &format!("put-back before {login} --table app.{args}"));
-    assert!(put_back("rental")["warnings"].to_string().contains("dated"));
+    let restore_rows = |args| {
+        run(
+            dir,
+            &format!("restore-rows before {login} --table app.{args}"),
+        )
+    };
+    assert!(
+        restore_rows("rental")["warnings"]
+            .to_string()
+            .contains("dated")
+    );
     // A table lock would wait for this reader.
     sql.run_all(&["BEGIN", "SELECT COUNT(*) FROM rental"]).await;
     for (args, written) in [
@@ -119,7 +128,11 @@ async fn rows_return_with_their_exact_values() {
         ("stamped --may-differ stamp --yes", Some(1)),
         ("recoded --yes", None),
     ] {
-        assert_eq!(put_back(args)["written_rows"].as_u64(), written, "{args}");
+        assert_eq!(
+            restore_rows(args)["written_rows"].as_u64(),
+            written,
+            "{args}"
+        );
     }
     sql.run_all(&["COMMIT"]).await;
     assert_eq!(sql.rows(CHECKSUMS).await.unwrap(), before);

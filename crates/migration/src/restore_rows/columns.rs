@@ -5,7 +5,7 @@ use bytes::Bytes;
 use quorate_mysql_wire::Row;
 use quorate_sql::quote_name;
 
-use super::PutBackOptions;
+use super::RestoreRowsOptions;
 use crate::initial_copy::connection::CopyConnection;
 use crate::initial_copy::definitions::SchemaObjectName;
 use crate::initial_copy::table::{TableColumnLayout, chunk_key};
@@ -83,7 +83,7 @@ impl RestoredColumns {
     pub(super) async fn read(
         restored: &mut CopyConnection,
         table: &SchemaObjectName,
-        options: &PutBackOptions,
+        options: &RestoreRowsOptions,
     ) -> anyhow::Result<Self> {
         let mut all = stored_columns(restored, table).await?;
         all.sort_by_key(|column| column.is_generated);

@@ -1,4 +1,4 @@
-//! `quorate put-back`: copies rows from the result of a restore to the running cluster.
+//! `quorate restore-rows`: copies rows from the result of a restore to the running cluster.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use quorate_client::files::password::read_password_file;
 use quorate_client::output::interrupt::unless_interrupted;
 use quorate_client::output::json::OutputArgs;
 use quorate_migration::SessionFactory;
-use quorate_migration::put_back::{PutBackOptions, PutBackReport, put_back};
+use quorate_migration::restore_rows::{RestoreRowsOptions, RestoreRowsReport, restore_rows};
 use quorate_mysql_wire::{ClientTls, ConnectOptions};
 use quorate_mysqld::AdminSession;
 use quorate_net::{Endpoint, TokioNet, source_tls_config};
@@ -24,12 +24,12 @@ use crate::machine::password_prompt::read_password;
 /// Inserts the rows of one table that the cluster no longer has, in small transactions that block no reader. A transaction
 /// commits only if its rows have exactly the restored values. The command can be repeated.
 #[derive(Debug, clap::Args)]
-pub(crate) struct PutBackArgs {
+pub(crate) struct RestoreRowsArgs {
     /// The result of `quorate restore`.
     #[arg(value_name = "DATADIR")]
     restored: PathBuf,
     #[command(flatten)]
-    options: PutBackOptions,
+    options: RestoreRowsOptions,
     /// The MySQL account that writes the rows.
     #[arg(long, value_name = "NAME")]
     user: String,
@@ -45,7 +45,7 @@ pub(crate) struct PutBackArgs {
     output: OutputArgs,
 }
 
-pub(crate) async fn run(args: &PutBackArgs) -> anyhow::Result<()> {
+pub(crate) async fn run(args: &RestoreRowsArgs) -> anyhow::Result<()> {
     let address = args
         .write
         .clone()
@@ -70,7 +70,7 @@ pub(crate) async fn run(args: &PutBackArgs) -> anyhow::Result<()> {
         );
         unless_interrupted(
             "interrupted; the command can be repeated",
-            put_back(&args.options, &restored, &live),
+            restore_rows(&args.options, &restored, &live),
         )
         .await
     });
@@ -103,7 +103,7 @@ fn sessions(address: Endpoint, login: ConnectOptions) -> SessionFactory {
     })
 }
 
-fn describe(report: &PutBackReport, options: &PutBackOptions) -> String {
+fn describe(report: &RestoreRowsReport, options: &RestoreRowsOptions) -> String {
     let state = if options.revert.is_empty() {
         "missing from"
     } else {
@@ -125,7 +125,7 @@ fn describe(report: &PutBackReport, options: &PutBackOptions) -> String {
     }
     text + &match options.yes {
         true => format!(
-            "Rows put back: {}. Their values were compared with the restored ones, and match.\n",
+            "Rows restored: {}. Their values were compared with the restored ones, and match.\n",
             report.written_rows
         ),
         false if report.affected_rows == 0 => "Nothing was changed.\n".to_owned(),
