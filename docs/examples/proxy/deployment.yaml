@@ -55,7 +55,7 @@ spec:
             - |
               trap exit TERM
               while sleep 1; do echo 'SELECT NOW(), @@hostname;'; done |
-                mysql --socket=/run/quorate-proxy/read-write.sock --user=app --force --unbuffered --skip-column-names &
+                mysql --socket=/run/quorate-proxy/read-write.sock --user=app --skip-reconnect --force --unbuffered --skip-column-names &
               wait
           env:
             - name: MYSQL_PWD
