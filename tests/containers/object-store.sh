@@ -1,4 +1,4 @@
-# shellcheck shell=bash disable=SC2154
+# shellcheck shell=bash disable=SC2034,SC2154
 # Runs SeaweedFS as the S3 store of a container test, inside the test's namespaces. Source workload.sh first.
 
 object_store_tools="${XDG_CACHE_HOME:-$HOME/.cache}/quorate/object-store/bin"

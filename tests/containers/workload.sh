@@ -1,4 +1,4 @@
-# shellcheck shell=bash
+# shellcheck shell=bash disable=SC2154
 # The write load and the assertions of the container tests. A test sets `host` and `password`, stores the CA certificate in
 # "$scratch/ca.pem", and defines `on_node ID COMMAND...`.
 
