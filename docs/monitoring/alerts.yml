@@ -216,6 +216,16 @@ groups:
           summary: "No backup has been verified by a trial restore recently: see `quorate backup verify`"
           manual: docs/troubleshooting/alerts.md#quoratebackupunproved
 
+      # Requires node_exporter with --collector.systemd on the backup host. The range hides the runs of the check, during
+      # which the unit is not in the state "failed".
+      - alert: QuorateOffsiteCopyFailing
+        expr: max_over_time(node_systemd_unit_state{name="quorate-offsite-check.service", state="failed"}[3m]) == 1
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is not copying the backups to the object store"
+          manual: docs/troubleshooting/alerts.md#quorateoffsitecopyfailing
+
       - alert: QuorateUpgradeUnfinished
         expr: max by (job) (quorate_older_nodes) > 0
         for: 1d

@@ -16,6 +16,7 @@ Requires(pre): shadow-utils
 Recommends: logrotate
 Recommends: polkit
 Suggests: mysql-server
+Suggests: rclone
 Provides: user(mysql)
 Provides: group(mysql)
 
@@ -48,7 +49,8 @@ fi
 
 %preun
 if [ "$1" = 0 ] && [ -d /run/systemd/system ]; then
-  systemctl disable --now quorate quorate-archive quorate-backup.timer quorate-backup-verify.timer
+  systemctl disable --now quorate quorate-proxy quorate-archive quorate-backup.timer quorate-backup-verify.timer
+  systemctl disable --now quorate-offsite quorate-offsite-check.timer
 fi
 
 %postun

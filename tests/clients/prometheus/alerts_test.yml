@@ -210,3 +210,16 @@ tests:
           - { labels: '{instance="db1", certificate="application"}', value: 1 }
           - { labels: '{instance="db2", certificate="application"}', value: 1 }
           - { labels: '{instance="db2", certificate="node"}', value: 1 }
+
+  - name: an off-site copy that keeps failing and is scraped during a check, and one that fails once
+    interval: 1m
+    input_series:
+      - series: 'node_systemd_unit_state{instance="broken", name="quorate-offsite-check.service", state="failed"}'
+        values: "1x9 0 1x9"
+      - series: 'node_systemd_unit_state{instance="once", name="quorate-offsite-check.service", state="failed"}'
+        values: "0x13 1x4 0x1"
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="QuorateOffsiteCopyFailing", alertstate="firing"})
+        eval_time: 18m
+        exp_samples:
+          - { labels: '{instance="broken"}', value: 1 }
