@@ -3,7 +3,7 @@
 //!
 //! After each round of faults, the cluster must recover without help, all servers must hold the
 //! same data, and that data must match the responses that clients received. See
-//! docs/develop/testing.md.
+//! tests/campaign/README.md.
 
 mod availability;
 mod checks;

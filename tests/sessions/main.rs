@@ -3,7 +3,7 @@
 //! It runs random scripts through the application ports while the primary changes, then replays
 //! them on a standalone reference server. Each session must get the same responses from both, or an
 //! error that reports the loss of its transaction. It may be closed only for a reason that its
-//! script justifies. See docs/develop/testing.md.
+//! script justifies. See tests/sessions/README.md.
 
 mod borrowed_ids;
 mod client;

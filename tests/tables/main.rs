@@ -3,7 +3,7 @@
 //!
 //! It generates tables, rows and `ALTER TABLE` statements. It runs each case through Quorate and on
 //! a plain server, compares the two, and shrinks the cases that differ. See
-//! docs/develop/testing.md.
+//! tests/tables/README.md.
 
 mod alter;
 mod case;

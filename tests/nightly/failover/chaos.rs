@@ -1,4 +1,4 @@
-//! A short run of the chaos test. For longer runs, see `docs/develop/testing.md`.
+//! A short run of the chaos test. For longer runs, see `tests/campaign/README.md`.
 
 use quorate_tests::{PacketFilter, run_random_test, test_seed};
 

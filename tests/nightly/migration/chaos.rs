@@ -1,5 +1,5 @@
 //! A short run of the chaos test of `quorate follow`. For longer runs, see
-//! `docs/develop/testing.md`.
+//! `tests/campaign/README.md`.
 
 use quorate_tests::{run_random_test, test_seed};
 

@@ -1,6 +1,6 @@
 //! Runs random sessions through the proxy while the primary keeps changing. Each session must get
 //! the same responses as from a standalone server, or an error reporting that it was closed. For
-//! longer runs see docs/develop/testing.md.
+//! longer runs see tests/sessions/README.md.
 
 use quorate_tests::{run_random_test, test_seed};
 

@@ -1,5 +1,5 @@
 //! A short run of the table test, in which the primary is killed during half of the online schema
-//! changes. For longer runs, see `docs/develop/testing.md`.
+//! changes. For longer runs, see `tests/tables/README.md`.
 
 use quorate_tests::{run_random_test, test_seed};
 
