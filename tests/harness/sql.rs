@@ -58,6 +58,12 @@ pub struct SqlClient {
 }
 
 impl SqlClient {
+    /// Returns the connection ID from the server's greeting, with which a driver cancels a statement.
+    #[must_use]
+    pub fn driver_id(&self) -> u32 {
+        self.connection.id()
+    }
+
     /// Connects to a loopback port as the `app` user, with `app` as the default database.
     ///
     /// # Errors

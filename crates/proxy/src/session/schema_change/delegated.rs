@@ -138,7 +138,10 @@ async fn forward_kills(
             substitute = Box::pin(relogin.connect(account.peer, None, &credential, state))
                 .await
                 .ok();
-            sleep(RETRY_DELAY).await;
+            // A `KILL QUERY` has no effect on an idle connection.
+            if substitute.is_none() {
+                sleep(RETRY_DELAY).await;
+            }
         }
     }
 }
