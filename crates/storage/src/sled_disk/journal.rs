@@ -18,6 +18,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use quorate_types::LogIndex;
+use rustix::fs::{Advice, fadvise};
 
 use super::SyncMode;
 use super::failure::SledStoreError;
@@ -71,7 +72,12 @@ impl Journal {
             create(dir)?;
         }
         let file = File::options().read(true).write(true).open(&path)?;
-        let bytes = fs::read(&path)?;
+        // Cache the file in single pages. Otherwise the kernel marks up to 2 MiB as dirty for each small frame.
+        for advice in [Advice::DontNeed, Advice::Random] {
+            let _ = fadvise(&file, 0, None, advice);
+        }
+        let mut bytes = Vec::new();
+        (&file).read_to_end(&mut bytes)?;
         if bytes.len() != FILE_BYTES {
             return Err(SledStoreError::Corrupt(
                 "the journal file has the wrong size",
