@@ -11,7 +11,7 @@ use super::frame::{
     self, ChecksumVerifiedValue, Corruption, StoredValueKind, decode_value, parse_record_key,
     record_key,
 };
-use super::large_values::insert_large_values;
+use super::large_values::{apply_in_order, insert_large_values, remove_placeholders};
 use crate::EncodedLogRecord;
 
 /// The size at which a write is split into several sled batches, which are applied in order.
@@ -156,25 +156,23 @@ impl LogRecordTree {
     /// Deletes up to `values_max` values whose records are all below `floor`. Returns whether more
     /// may remain.
     pub(super) fn sweep(&self, floor: LogIndex, values_max: usize) -> Result<bool, SledStoreError> {
-        let mut batch = Batch::default();
-        let mut count = 0;
+        let mut removals = Vec::new();
         for entry in self.tree.range(..record_key(floor, 0)).take(values_max) {
             let (key, value) = entry?;
             if last_index(&key, &value)? >= floor {
                 break;
             }
-            batch.remove(key);
-            count += 1;
+            removals.push((key, None));
         }
-        if count > 0 {
-            self.tree.apply_batch(batch)?;
-        }
-        Ok(count == values_max)
+        // In random order, sled would rewrite and merge more leaves.
+        apply_in_order(&self.tree, &removals)?;
+        Ok(removals.len() == values_max)
     }
 
     /// Removes the last record if a crash preserved only its first pieces. Such a record was never
     /// synced.
     pub(super) fn drop_partial_tail(&self) -> Result<(), SledStoreError> {
+        remove_placeholders(&self.tree)?;
         let Some((key, value)) = self.tree.last()? else {
             return Ok(());
         };

@@ -25,6 +25,8 @@ const SEGMENT_BYTES: usize = 8 << 20;
 /// The number of purged values that one write deletes, so that a large purge never blocks a write.
 /// To keep up, a write also deletes twice as many values as it adds.
 const SWEEP_VALUES: usize = 256;
+/// sled rewrites about as many bytes as it deletes, and must not write a whole segment between syncs.
+const SWEPT_LOG_VALUES_PER_SYNC: usize = 64;
 /// The number of syncs between two updates of the watermark file. sled's blob directory is checked
 /// at the same interval.
 const SYNCS_PER_WATERMARK: u64 = 256;
@@ -171,7 +173,7 @@ impl SledStore {
         };
         let state = self.shared.state();
         if state.bounds.is_none() && first.index < state.log_floor {
-            while self.shared.log.sweep(state.log_floor, SWEEP_VALUES)? {}
+            self.sweep_log(state.log_floor, usize::MAX)?;
             self.shared.set_floor(PurgeableTreeKind::Log, first.index)?;
         }
         self.shared.log.insert(records)?;
@@ -235,7 +237,7 @@ impl SledStore {
         let state = self.shared.state();
         if self.log_unswept {
             let values_max = SWEEP_VALUES + 2 * log_added;
-            self.log_unswept = self.shared.log.sweep(state.log_floor, values_max)?;
+            self.log_unswept = self.sweep_log(state.log_floor, values_max)?;
         }
         if self.accepted_unswept {
             let floor = state.accepted_floor;
@@ -243,6 +245,17 @@ impl SledStore {
             self.accepted_unswept = self.shared.accepted.sweep(floor, values_max)?;
         }
         Ok(())
+    }
+
+    /// Deletes about `values_max` purged values of the log. Returns whether more may remain.
+    fn sweep_log(&mut self, floor: LogIndex, values_max: usize) -> Result<bool, SledStoreError> {
+        for _ in 0..values_max.div_ceil(SWEPT_LOG_VALUES_PER_SYNC) {
+            if !self.shared.log.sweep(floor, SWEPT_LOG_VALUES_PER_SYNC)? {
+                return Ok(false);
+            }
+            self.flush()?;
+        }
+        Ok(true)
     }
 
     fn try_sync(&mut self) -> Result<(), SledStoreError> {

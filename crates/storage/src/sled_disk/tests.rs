@@ -83,3 +83,22 @@ fn sled_writes_a_bulk_load_about_once() {
     assert!((1.0..1.4).contains(&factor), "{factor}");
     assert_has_records(&disk, groups * count);
 }
+
+#[test]
+fn recovery_drops_the_placeholders_of_a_failed_insert() {
+    let db = sled::Config::new().temporary(true).open().unwrap();
+    let log = super::records::LogRecordTree::new((*db).clone(), true);
+    log.insert(&records(1..4, RECORD_BYTES)).unwrap();
+    for (index, piece) in [(3, 1), (3, 2), (4, 0)] {
+        db.insert(
+            frame::record_key(LogIndex(index), piece),
+            large_values::PLACEHOLDER,
+        )
+        .unwrap();
+    }
+    log.drop_partial_tail().unwrap();
+    assert_eq!(
+        log.bounds(LogIndex(0)).unwrap(),
+        Some((LogIndex(1), LogIndex(2)))
+    );
+}
