@@ -10,6 +10,7 @@ use quorate_types::NodeId;
 use crate::log::LogWriterExecutionMode;
 use crate::metrics::ConsensusMetrics;
 use crate::peer::{EndpointOverride, RaftIdentity, SecureConnector, StartIds};
+use crate::timer_grid::TimerGrid;
 
 /// Number of applied entries between two snapshots. Snapshots are small, and limit how many entries
 /// must be applied again after a restart.
@@ -48,6 +49,7 @@ pub struct ConsensusConfig {
     /// Random ids of the most recent process starts with this Raft directory.
     pub start_ids: StartIds,
     pub timings: RaftTimings,
+    pub timers: TimerGrid,
     /// The other configured nodes. If the log lists this node as the only voter, it checks with
     /// these nodes that its log is not stale before it leads again.
     pub peers: BTreeSet<NodeId>,
@@ -70,6 +72,7 @@ impl ConsensusConfig {
             identity,
             start_ids: StartIds::default(),
             timings: RaftTimings::default(),
+            timers: TimerGrid::starting_now(),
             peers: BTreeSet::new(),
             endpoint_override: Arc::new(|_| None),
             secure_connector: None,
@@ -92,6 +95,8 @@ impl ConsensusConfig {
             // Enabled later, once the startup vote delay has passed and the log lists this node as
             // a member.
             enable_elect: false,
+            // `RaftTicker` sends them.
+            enable_heartbeat: false,
             // By default, a restarted leader resumes leading in its old term. But it has forgotten
             // what was committed, and may have lost entries that it replicated before syncing them
             // locally. It would return stale read indexes, and reuse the same log ids for different

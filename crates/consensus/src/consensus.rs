@@ -9,7 +9,9 @@ mod progress;
 mod retention;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use openraft::ReadPolicy;
 use openraft::async_runtime::WatchReceiver;
@@ -36,7 +38,7 @@ use crate::lease::LeaderLease;
 use crate::log::{LogReader, LogStore, LogWriter};
 use crate::metrics::ConsensusMetrics;
 use crate::observer;
-use crate::panics::with_fatal_panics;
+use crate::panics::{report_panics, with_fatal_panics};
 use crate::peer::{
     AdaptiveTimeouts, MESSAGE_BYTES_MAX, PeerConnectionPurpose, PeerDialer, PeerVerifier,
     ProcessStartHistory, RaftNetwork, RaftPeerService, ReadIndexResult,
@@ -47,6 +49,7 @@ use crate::raft_dir_state::RaftDirIntegrity;
 use crate::runtime::CONTROL_TIMEOUT_MAX;
 use crate::shutdown::ShutdownFlag;
 use crate::state_machine::{AppliedState, Raft, StateMachine, StateMachineWatchChannels};
+use crate::ticker::RaftTicker;
 use crate::types::{EncodedCommand, OpenraftTypeConfig, raft_leader_id};
 use crate::view::RaftNodeStatus;
 
@@ -82,6 +85,7 @@ struct ConsensusInner {
     proposed_bytes: ProposedBytes,
     /// Whether the node is allowed to campaign once its startup vote delay has passed.
     campaign_allowed: Arc<watch::Sender<bool>>,
+    sends_heartbeats: Arc<AtomicBool>,
     vote_delay_until: Option<Instant>,
     /// Set once a shutdown was requested, so that openraft's exit is not reported as fatal.
     stopping: ShutdownFlag,
@@ -170,10 +174,12 @@ impl Consensus {
             raft: raft.clone(),
             network: network.clone(),
             peers: config.peers,
+            timers: config.timers,
             state: raft_dir_state.clone(),
             fatal_tx: fatal_tx.clone(),
         };
         let stopping = ShutdownFlag::default();
+        let sends_heartbeats = start_ticker(candidacy, config.timings, &monitor, &stopping);
         let campaign_allowed = start_elections(candidacy, vote_delay_until, monitor, &stopping);
         let failed = writer.failure();
         let view = observer::spawn(
@@ -200,16 +206,21 @@ impl Consensus {
             metrics: config.metrics,
             proposed_bytes: ProposedBytes::default(),
             campaign_allowed,
+            sends_heartbeats,
             vote_delay_until,
             stopping,
         };
+        Ok(Self::with_service(inner))
+    }
+
+    fn with_service(inner: ConsensusInner) -> (Self, RaftService) {
         let consensus = Self {
             inner: inner.into(),
         };
         let service = RaftServer::new(consensus.service())
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
-        Ok((consensus, service))
+        (consensus, service)
     }
 
     pub(crate) fn service(&self) -> RaftPeerService {
@@ -397,7 +408,9 @@ impl Consensus {
     /// Enables or disables the heartbeats that this node sends as leader. Without heartbeats, the
     /// followers elect another leader.
     pub fn set_heartbeat(&self, enabled: bool) {
-        self.inner.raft.runtime_config().heartbeat(enabled);
+        self.inner
+            .sends_heartbeats
+            .store(enabled, Ordering::Relaxed);
     }
 
     /// Sets whether the node may campaign for leadership. The startup vote delay applies
@@ -416,6 +429,27 @@ impl Consensus {
         }
         self.inner.writer.close().await;
     }
+}
+
+/// Spawns the ticker, and returns the switch for its heartbeats.
+fn start_ticker(
+    candidacy: CandidateIdentity,
+    timings: RaftTimings,
+    monitor: &RaftDirMonitor,
+    stopping: &ShutdownFlag,
+) -> Arc<AtomicBool> {
+    let sends_heartbeats = Arc::new(AtomicBool::new(true));
+    let ticker = RaftTicker {
+        raft: monitor.raft.clone(),
+        candidacy,
+        timings,
+        timers: monitor.timers,
+        sends_heartbeats: sends_heartbeats.clone(),
+        raft_dir_state: monitor.state.subscribe(),
+    };
+    let task = async { report_panics(ticker.run().map(drop)).await };
+    stopping.spawn(with_fatal_panics(task, monitor.fatal_tx.clone()));
+    sends_heartbeats
 }
 
 /// Spawns the Raft directory monitor and the task that enables elections. Returns the switch that

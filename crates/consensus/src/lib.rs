@@ -51,6 +51,8 @@ mod shutdown;
 mod single_node;
 mod snapshot;
 mod state_machine;
+mod ticker;
+mod timer_grid;
 mod types;
 mod view;
 
@@ -72,4 +74,5 @@ pub use raft_dir_state::RaftDirIntegrity;
 pub use recover::{RaftLogRecoveryError, SingleVoterRecoveryPlan, plan_sole_voter};
 pub use runtime::{seed_thread, write_in_background};
 pub use state_machine::AppliedState;
+pub use timer_grid::TimerGrid;
 pub use view::{RaftNodeStatus, RaftState};

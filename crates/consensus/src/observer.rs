@@ -46,10 +46,10 @@ pub(crate) fn spawn(
         }
     });
     tokio::spawn(async move {
-        while wait_for_change(&mut metrics, &mut server).await {
-            let metrics = metrics.borrow_watched().clone();
-            let view = observe(&metrics, &lease);
-            view_tx.send_if_modified(|old| {
+        let mut was_published = false;
+        while wait_for_change(&mut metrics, &mut server, was_published).await {
+            let view = observe(&metrics.borrow_watched(), &lease);
+            was_published = view_tx.send_if_modified(|old| {
                 let differs = **old != view;
                 if differs {
                     *old = Arc::new(view);
@@ -81,20 +81,22 @@ pub(crate) fn spawn(
 /// Waits until the next view should be published. Returns `false` once openraft has exited.
 ///
 /// Changes that affect the node's role (openraft's server metrics) return immediately. Log progress
-/// is delayed by `PROGRESS`, so that not every entry causes an update.
+/// waits for `PROGRESS_DEBOUNCE` if the last view `was_published`, so that not every entry causes an
+/// update. Every heartbeat reports unchanged metrics, which must not start that timer.
 ///
 /// openraft updates its server metrics just before its full metrics. A change that is missed
 /// because of this gap is picked up with the next update of the full metrics.
 async fn wait_for_change(
     metrics: &mut WatchReceiverOf<OpenraftTypeConfig, RaftMetrics>,
     server: &mut WatchReceiverOf<OpenraftTypeConfig, RaftServerMetrics>,
+    was_published: bool,
 ) -> bool {
     tokio::select! {
         biased;
         alive = server.changed() => alive.is_ok(),
         alive = metrics.changed() => {
-            if alive.is_err() {
-                return false;
+            if alive.is_err() || !was_published {
+                return alive.is_ok();
             }
             tokio::select! {
                 biased;

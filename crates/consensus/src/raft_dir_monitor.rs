@@ -21,6 +21,7 @@ use crate::peer::{PeerConnectionPurpose, RaftNetwork};
 use crate::raft_dir_state::RaftDirIntegrity;
 use crate::shutdown::ShutdownFlag;
 use crate::state_machine::Raft;
+use crate::timer_grid::TimerGrid;
 use crate::types::NodeAddress;
 
 /// Interval at which the node persists its uptime and reports it to its peers. Restoring a disk
@@ -39,6 +40,7 @@ pub(crate) struct RaftDirMonitor {
     pub(crate) network: RaftNetwork,
     /// Configured peers, which may know this Raft directory even if its log does not list them.
     pub(crate) peers: BTreeSet<NodeId>,
+    pub(crate) timers: TimerGrid,
     pub(crate) state: Arc<watch::Sender<RaftDirIntegrity>>,
     pub(crate) fatal_tx: watch::Sender<Option<FatalRaftError>>,
 }
@@ -121,7 +123,7 @@ impl RaftDirMonitor {
                      state; resuming participation in Raft"
                 );
             }
-            tokio::time::sleep(UPTIME_TICK).await;
+            tokio::time::sleep_until(self.timers.round(Instant::now(), UPTIME_TICK)).await;
         }
     }
 
@@ -137,8 +139,6 @@ impl RaftDirMonitor {
              until it rejoins the cluster"
         );
         self.state.send_replace(RaftDirIntegrity::Stale);
-        // If this node is the leader, its followers must stop following it.
-        self.raft.runtime_config().heartbeat(false);
         self.network
             .peers
             .persist_dir_state(RaftDirIntegrity::Stale)

@@ -3,27 +3,29 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_consensus::TimerGrid;
 use quorate_net::Net;
 use quorate_proxy::StreamConnector;
 use tokio::time::{Instant, Sleep, sleep_until};
-
-/// The largest unit to which the deadline of a periodic task is rounded.
-const ALIGNMENT_MAX: Duration = Duration::from_millis(100);
 
 /// The wall clock and the monotonic boot clock of the machine.
 #[derive(Clone)]
 pub(crate) struct Clock {
     wall_ms: Arc<dyn Fn() -> u64 + Send + Sync>,
     net: Arc<dyn StreamConnector>,
-    created_at: Instant,
+    pub(crate) timers: TimerGrid,
 }
 
 impl Clock {
-    pub(crate) fn new(wall_ms: Arc<dyn Fn() -> u64 + Send + Sync>, net: impl Net) -> Self {
+    pub(crate) fn new(
+        wall_ms: Arc<dyn Fn() -> u64 + Send + Sync>,
+        net: impl Net,
+        timers: TimerGrid,
+    ) -> Self {
         Self {
             wall_ms,
             net: Arc::new(net),
-            created_at: Instant::now(),
+            timers,
         }
     }
 
@@ -38,38 +40,13 @@ impl Clock {
         self.net.since_boot()
     }
 
-    /// Sleeps for about `interval`, until a time at which other periodic tasks wake up too. Waking
-    /// a thread costs more than most of these tasks do.
+    /// Sleeps for about `interval`, until a time at which other periodic tasks wake up too.
     pub(crate) fn sleep_aligned(&self, interval: Duration) -> Sleep {
         sleep_until(self.aligned_deadline(Instant::now(), interval))
     }
 
     /// Rounds `start + interval` by at most half the interval, and by at most 50 ms.
     pub(crate) fn aligned_deadline(&self, start: Instant, interval: Duration) -> Instant {
-        let unit = interval.clamp(Duration::from_millis(1), ALIGNMENT_MAX);
-        let latest = start + interval + unit / 2;
-        let excess = (latest - self.created_at).as_nanos() % unit.as_nanos();
-        latest - Duration::from_nanos(excess as u64)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn rounds_deadlines_to_common_times() {
-        let clock = Clock::new(Arc::new(|| 0), quorate_net::TokioNet);
-        let ms = Duration::from_millis;
-        for (start, interval, expected) in [
-            (3, 100, 100),
-            (52, 50, 100),
-            (99, 100, 200),
-            (130, 5000, 5100),
-            (7, 0, 7),
-        ] {
-            let deadline = clock.aligned_deadline(clock.created_at + ms(start), ms(interval));
-            assert_eq!(deadline - clock.created_at, ms(expected));
-        }
+        self.timers.round(start, interval)
     }
 }

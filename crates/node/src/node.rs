@@ -124,6 +124,7 @@ impl Node {
         let (tls, reception) = (load_node_tls(&config)?, client_port_settings(&config)?);
         let mut random = SplitMix64::new(parts.seed);
         let mut disk = (parts.open_log)().map_err(StartError::Log)?;
+        tracing::info!("opened the Raft log");
         let mut identity = count_start(&config, &mut disk, &mut random)?;
         let runtimes = &parts.runtimes;
         let mut listeners = bind(&parts.net, runtimes, &config, parts.sessions_max).await?;
@@ -145,11 +146,11 @@ impl Node {
         let address_book = AddressBook::new(config.clone());
         let raft =
             raft::consensus_config(&config, &identity, tls.as_ref(), &address_book, parts.exec);
+        let clock = Clock::new(parts.wall_clock, parts.net.clone(), raft.timers);
         let started = raft::start(raft, &parts.net, disk, &runtimes.raft, &mut registry);
         let (consensus, raft_rpc) = started.await?;
         address_book.track_members(consensus.applied_state());
         let (handles, inputs) = CoreHandles::new(consensus);
-        let clock = Clock::new(parts.wall_clock, parts.net.clone());
         let context = Arc::new(NodeContext {
             clients: PeerClients::new(&parts.net, tls.as_ref(), &address_book),
             metrics: NodeMetrics::register(&mut registry, &handles.ack_delay),

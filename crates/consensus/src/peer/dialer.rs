@@ -40,7 +40,9 @@ pub(crate) const REPLICATION_TIMEOUT: Duration = Duration::from_secs(2);
 const SNAPSHOT_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Idle time after which the gRPC server sends a keepalive ping.
-const SERVER_PING_INTERVAL: Duration = Duration::from_secs(1);
+const SERVER_PING_INTERVAL: Duration = Duration::from_secs(5);
+/// The same for a client's connections, other than the one that carries votes. A heartbeat has its own timeout.
+const CLIENT_PING_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Returns a gRPC server builder whose keepalive and flow control settings also work over slow
 /// links.
@@ -76,7 +78,7 @@ impl PeerConnectionPurpose {
 pub(crate) struct PeerDialer {
     connect: Arc<dyn Fn(NodeId, Endpoint) -> ConnectFuture + Send + Sync>,
     endpoint_override: EndpointOverride,
-    /// Keepalive interval, half the election timeout. A dead heartbeat or control connection is
+    /// Keepalive interval of the control connection, half the election timeout. A dead one is
     /// detected within one election timeout while a request is pending on it. Idle connections are
     /// not pinged.
     keep_alive: Duration,
@@ -161,9 +163,13 @@ impl PeerDialer {
             PeerConnectionPurpose::Replication => REPLICATION_TIMEOUT,
             PeerConnectionPurpose::Snapshot => SNAPSHOT_KEEPALIVE_TIMEOUT,
         };
+        let ping_interval = match kind {
+            PeerConnectionPurpose::Control => self.keep_alive,
+            _ => self.keep_alive.max(CLIENT_PING_INTERVAL),
+        };
         // The URI is only a placeholder: the connector below determines the endpoint.
         tonic::transport::Endpoint::from_static("http://peer.quorate")
-            .http2_keep_alive_interval(self.keep_alive)
+            .http2_keep_alive_interval(ping_interval)
             .keep_alive_timeout(keepalive_timeout)
             .connect_with_connector_lazy(tower::service_fn(move |_: http::Uri| {
                 let connecting = connect(node, endpoint.clone());

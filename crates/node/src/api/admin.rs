@@ -155,7 +155,11 @@ impl Admin for AdminService {
 
     async fn watch_node_status(&self, _: Request<NodeStatusRequest>) -> RpcResult<StatusStream> {
         let (own_view, serving) = (self.own_view.clone(), self.context.serving.clone());
-        let stream = status_stream::serve(move || own_view.report(), move || serving.is_stopping());
+        let stream = status_stream::serve(
+            self.context.clock.timers,
+            move || own_view.unencoded_report(),
+            move || serving.is_stopping(),
+        );
         Ok(Response::new(stream))
     }
 

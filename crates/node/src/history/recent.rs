@@ -183,8 +183,17 @@ mod tests {
 
     #[test]
     fn admin_request_appears_once_on_every_node() {
-        let recorder =
-            |node| EventRecorder::new(NodeId(node), Clock::new(Arc::new(|| 5), TokioNet), None);
+        let recorder = |node| {
+            EventRecorder::new(
+                NodeId(node),
+                Clock::new(
+                    Arc::new(|| 5),
+                    TokioNet,
+                    quorate_consensus::TimerGrid::starting_now(),
+                ),
+                None,
+            )
+        };
         let (executor, other) = (recorder(1), recorder(2));
         executor.record_admin_request(NodeId(3), "remove node 3", "alice".to_owned());
         assert_eq!(

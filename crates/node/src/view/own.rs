@@ -246,10 +246,14 @@ impl LocalNodeStatusBuilder {
     }
 
     pub(crate) fn report(&self) -> NodeStatusReply {
+        self.unencoded_report().into()
+    }
+
+    pub(crate) fn unencoded_report(&self) -> UnencodedReport {
         let context = &self.context;
         let (node, raft) = (context.node(), context.raft_view());
         let now_ms = context.clock.wall_ms();
-        let mut reply = NodeStatusReply::from(&NodeStatusReport {
+        let report = NodeStatusReport {
             cluster: Some(context.cluster),
             node,
             view: self.view(),
@@ -272,13 +276,27 @@ impl LocalNodeStatusBuilder {
             last_backup_ms: context.memory.last_backup_ms(now_ms),
             last_trial_restore_ms: context.memory.last_verification_ms(now_ms),
             admin_events: context.recent.admin_requests(),
-        });
+        };
         let checks = context.shared.pending_checks.borrow().snapshot();
         let state = ReportedState {
             history: Some(context.shared.settings_history.borrow().clone()),
             late: checks.late.clone(),
             checks: Some(checks),
         };
+        UnencodedReport { report, state }
+    }
+}
+
+/// A status report in the form that is cheap to build and to compare.
+#[derive(Clone, PartialEq)]
+pub(crate) struct UnencodedReport {
+    report: NodeStatusReport,
+    state: ReportedState,
+}
+
+impl From<UnencodedReport> for NodeStatusReply {
+    fn from(UnencodedReport { report, state }: UnencodedReport) -> Self {
+        let mut reply = Self::from(&report);
         state.write_to(&mut reply);
         reply
     }

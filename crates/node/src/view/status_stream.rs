@@ -4,8 +4,9 @@ use std::future::ready;
 use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream, StreamExt};
+use quorate_consensus::TimerGrid;
 use quorate_wire::v1::{NodeStatusReply, NodeStatusRequest};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use tonic::{Code, Response, Status};
 
 use crate::core::peers::clients::AdminConnection;
@@ -23,18 +24,29 @@ pub(crate) type StatusStream = BoxStream<'static, Result<NodeStatusReply, Status
 
 /// Returns the stream of the results of `report`. While the node `is_stopping`, it has only one
 /// item, because the gRPC server waits for open streams.
-pub(crate) fn serve(
-    report: impl Fn() -> NodeStatusReply + Send + 'static,
+pub(crate) fn serve<R: Clone + PartialEq + Into<NodeStatusReply> + Send + 'static>(
+    timers: TimerGrid,
+    report: impl Fn() -> R + Send + 'static,
     is_stopping: impl Fn() -> bool + Send + 'static,
 ) -> StatusStream {
-    let mut last_sent: Option<(Instant, NodeStatusReply)> = None;
-    let ticks = ticks().take_while(move |tick| ready(*tick == 0 || !is_stopping()));
+    let mut last_sent: Option<(Instant, R, NodeStatusReply)> = None;
+    let ticks = ticks(timers).take_while(move |tick| ready(*tick == 0 || !is_stopping()));
     let reports = ticks.filter_map(move |_| {
         let report = report();
-        let is_due = last_sent
-            .as_ref()
-            .is_none_or(|(at, last)| at.elapsed() >= REPEAT_INTERVAL || *last != report);
-        ready(is_due.then(|| Ok(last_sent.insert((Instant::now(), report)).1.clone())))
+        let now = Instant::now();
+        ready(match &mut last_sent {
+            // A tick that is a little early must not postpone the repetition.
+            Some((at, last, reply)) if *last == report => {
+                (now - *at + REPORT_INTERVAL / 2 >= REPEAT_INTERVAL).then(|| {
+                    *at = now;
+                    Ok(reply.clone())
+                })
+            }
+            _ => Some(Ok(last_sent
+                .insert((now, report.clone(), report.into()))
+                .2
+                .clone())),
+        })
     });
     reports.boxed()
 }
@@ -45,9 +57,9 @@ pub(super) fn request(mut client: AdminConnection) -> StatusStream {
     let open = async move {
         match client.watch_node_status(NodeStatusRequest {}).await {
             Ok(response) => response.into_inner().boxed(),
-            Err(status) if status.code() == Code::Unimplemented => {
-                ticks().then(move |_| poll(client.clone())).boxed()
-            }
+            Err(status) if status.code() == Code::Unimplemented => ticks(TimerGrid::starting_now())
+                .then(move |_| poll(client.clone()))
+                .boxed(),
             Err(status) => stream::iter([Err(status)]).boxed(),
         }
     };
@@ -60,10 +72,10 @@ async fn poll(mut client: AdminConnection) -> Result<NodeStatusReply, Status> {
 }
 
 /// Counts the intervals of one stream, starting at once.
-fn ticks() -> BoxStream<'static, u32> {
-    let ticks = stream::iter(0..INTERVALS_PER_STREAM).then(|tick| async move {
+fn ticks(timers: TimerGrid) -> BoxStream<'static, u32> {
+    let ticks = stream::iter(0..INTERVALS_PER_STREAM).then(move |tick| async move {
         if tick > 0 {
-            sleep(REPORT_INTERVAL).await;
+            timers.tick(REPORT_INTERVAL).await;
         }
         tick
     });
@@ -82,7 +94,9 @@ mod tests {
             term: u64::from(now() > 350),
             ..NodeStatusReply::default()
         };
-        let stream = serve(report, move || now() >= stopping_from_ms);
+        let stream = serve(TimerGrid::starting_now(), report, move || {
+            now() >= stopping_from_ms
+        });
         stream.map(|_| now()).collect().await
     }
 
