@@ -46,7 +46,9 @@ impl<N: Net, H: Host> HealthMonitor<N, H> {
                     why = reason,
                     "the replication applier stopped with an error; restarting it"
                 );
-                return await_response(session.retry_applier()).await.map(drop);
+                let result = await_response(session.retry_applier()).await;
+                self.context.serving.views.accounts.on_reloaded();
+                return result.map(drop);
             }
             ReplicationRepairAction::StartReceiver => {
                 let reason = &status.receive_error;
