@@ -163,8 +163,10 @@ impl MysqldSettings {
             },
             "--loose-mysqlx=OFF".into(),
             "--log-bin=binlog".into(),
+            // A restart, a repair and a promotion each read the current file.
+            "--max-binlog-size=128M".into(),
             "--relay-log=relay".into(),
-            // mysqld deletes only whole files, and by default keeps up to two of 1 GiB.
+            // mysqld deletes only whole files, and keeps up to two.
             "--max-relay-log-size=16M".into(),
             "--secure-file-priv=NULL".into(),
             // Safe with row-based logging, which records the effects of triggers and functions.

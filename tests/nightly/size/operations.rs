@@ -234,9 +234,12 @@ async fn restart_sidecar(cluster: &mut Cluster, id: NodeId) -> Duration {
     let node = cluster.node_mut(id);
     let server = node.mysqld_pid();
     node.kill();
-    let started_at = Instant::now();
+    let log = node.log();
+    let read_log = || std::fs::read_to_string(&log).expect("read the node's log");
+    let (old_bytes, started_at) = (read_log().len(), Instant::now());
     node.start(false);
     cluster.wait_until_healthy(TIMEOUT).await;
+    println!("the steps of the restart:\n{}", &read_log()[old_bytes..]);
     assert_eq!(
         cluster.node(id).mysqld_pid(),
         server,

@@ -16,8 +16,8 @@ use crate::store::archive::{ARCHIVE_LOCK_FILE, ArchiveCatalog, ArchiveWatermark,
 use crate::store::scan::scan_binlog;
 
 /// Size at which an archive file is closed. It is small so that closed files can soon be copied
-/// elsewhere.
-const MAX_FILE_BYTES: u64 = 128 << 20;
+/// elsewhere, but above mysqld's `max_binlog_size`, at which a new file begins too.
+const MAX_FILE_BYTES: u64 = 160 << 20;
 /// Age at which an archive file is closed, provided that it contains a transaction.
 const MAX_FILE_AGE: Duration = Duration::from_secs(600);
 

@@ -220,6 +220,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         if !session.is_safe_replica().await? {
             session.make_safe_replica().await?;
         }
+        self.set_progress("checking GTIDs");
         let identity = session.identity().await?;
         let executed = session.gtid_executed().await?;
         let executed = self

@@ -36,6 +36,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const FAST_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The time after which a snapshot that was requested but has not appeared is requested again.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
+/// A restart applies all entries since the last snapshot again, and openraft limits only their number.
+const SNAPSHOT_INTERVAL_BYTES: u64 = 64 << 20;
 /// The interval between measurements of the log's disk usage.
 const DISK_USAGE_INTERVAL: Duration = Duration::from_secs(5);
 /// How long entries are kept for a lagging replica after its last progress, so that a short outage does not cost a clone.
@@ -148,6 +150,7 @@ impl LogRetentionTask {
                 return;
             }
             let (marks, first) = consensus.size_history();
+            self.limit_replay(&marks).await;
             let state = self.context.applied_state();
             let retention = self
                 .purge(&marks, first, now_ms, &state, &mut progress)
@@ -160,6 +163,17 @@ impl LogRetentionTask {
                 self.context.metrics.log.set(current, retention.purged);
             });
             self.context.shared.retention.send_replace(retention);
+        }
+    }
+
+    /// Requests a snapshot if a restart would apply too many bytes again.
+    async fn limit_replay(&self, marks: &LogSizeHistory) {
+        let raft = self.context.raft_view();
+        let [after_snapshot, unapplied] = [raft.snapshot, raft.applied]
+            .map(|id| marks.retained_bytes(id.map_or(LogIndex::ZERO, |id| id.index.next())));
+        if after_snapshot.saturating_sub(unapplied) >= SNAPSHOT_INTERVAL_BYTES {
+            // This fails only if Raft has stopped.
+            let _ = self.context.consensus().snapshot().await;
         }
     }
 
