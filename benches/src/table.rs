@@ -6,8 +6,8 @@ use crate::run::{BenchmarkRun, Measurement, ReplicationSetupKind, name_of};
 use crate::summary::{CaseResults, group_by_case};
 
 const LOAD_HEADER: &str = "| condition | workload | system | acknowledged/s | applied/s | Quorate / system | P50 ms | \
-    P99 ms | P99, Quorate / system | CPU µs on the primary | CPU µs in all |\n\
-    |---|---|---|--:|--:|---|--:|--:|---|--:|--:|\n";
+    P99 ms | P99, Quorate / system | CPU µs on the primary | CPU µs in all | longest ms |\n\
+    |---|---|---|--:|--:|---|--:|--:|---|--:|--:|--:|\n";
 const IDLE_HEADER: &str = "| condition | workload | system | % of a core on the primary | % of a core in all | \
     Quorate / system |\n|---|---|---|--:|--:|---|\n";
 
@@ -62,7 +62,7 @@ fn rows_with(runs: &[BenchmarkRun], idle_cells: FormatCells, load_cells: FormatC
 fn load_cells(case: &CaseResults<'_>, system: ReplicationSetupKind) -> String {
     let median = |value| case.median(system, value);
     format!(
-        "{:.0} | {:.0} | {} | {:.2} | {:.1} | {} | {:.0} + {:.0} | {:.0}",
+        "{:.0} | {:.0} | {} | {:.2} | {:.1} | {} | {:.0} + {:.0} | {:.0} | {:.0}",
         median(|it| it.report.transactions_per_second),
         median(Measurement::applied_throughput),
         ratio_cell(case, system, Measurement::applied_throughput),
@@ -72,6 +72,7 @@ fn load_cells(case: &CaseResults<'_>, system: ReplicationSetupKind) -> String {
         median(|it| it.micros_per_transaction(it.cpu.primary_mysqld)),
         median(|it| it.micros_per_transaction(it.cpu.primary_sidecar)),
         median(|it| it.micros_per_transaction(it.cpu.total)),
+        median(|it| it.report.percentile_ms(100.0)),
     )
 }
 

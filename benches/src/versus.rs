@@ -42,8 +42,8 @@ struct Args {
         default_value_if("slower_sync_us", ArgPredicate::IsPresent, "slow-sync")
     )]
     conditions: Vec<Condition>,
-    /// Workloads, separated by commas: `idle`, or SCRIPT:THREADS with one of sysbench's scripts, `connect_select` or
-    /// `bulk_load`. With the suffix `:via-replica`, Quorate's clients connect to a replica's node.
+    /// Workloads, separated by commas: `idle`, or SCRIPT:THREADS with one of sysbench's scripts, `connect_select`,
+    /// `bulk_load` or `large_commit`. With the suffix `:via-replica`, Quorate's clients connect to a replica's node.
     #[arg(long, value_delimiter = ',', default_value = DEFAULT_WORKLOADS)]
     workloads: Vec<Workload>,
     /// Instead of --workloads, run each script with these numbers of threads [default: 1,8,32].

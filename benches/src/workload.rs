@@ -39,6 +39,7 @@ impl Workload {
         let source = match self.script.as_str() {
             "bulk_load" => include_str!("../workloads/bulk_load.lua"),
             "connect_select" => include_str!("../workloads/connect_select.lua"),
+            "large_commit" => include_str!("../workloads/large_commit.lua"),
             _ => return Ok(self.script.clone()),
         };
         let path = dir.join(&self.script);
