@@ -1,6 +1,7 @@
 //! Generates `docs/reference/cli.md` from the command line definition, and checks that the page is
 //! up to date.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::Path;
 
@@ -10,6 +11,8 @@ use super::groups::{GROUPS, wrap};
 use super::{definition, examples};
 
 const LINE_WIDTH: usize = 120;
+/// An option that this many commands describe in the same words is explained only once.
+const COMMON_OPTION_USES: usize = 8;
 const INTRODUCTION: &str = "\
 # Command reference
 
@@ -45,16 +48,26 @@ fn render_page() -> String {
         let links = links.collect::<Vec<_>>().join(", ");
         writeln!(page, "| {heading} | {links} |").unwrap();
     }
+    let mut common = BTreeMap::new();
+    count_rows(&root, &mut common);
+    common.retain(|_, uses| *uses >= COMMON_OPTION_USES);
+    page.push_str("\n## Common options\n\nEach command lists those that it accepts.\n");
+    append_table(&mut page, common.keys().cloned().collect());
     for (heading, names) in GROUPS {
         writeln!(page, "\n## {heading}").unwrap();
         for name in *names {
-            append_command(&mut page, command(name), name);
+            append_command(&mut page, command(name), name, &common);
         }
     }
     page
 }
 
-fn append_command(page: &mut String, command: &Command, name: &str) {
+fn append_command(
+    page: &mut String,
+    command: &Command,
+    name: &str,
+    common: &BTreeMap<String, usize>,
+) {
     let level = "#".repeat(2 + name.split(' ').count());
     writeln!(page, "\n{level} quorate {name}").unwrap();
     let about = command.get_long_about().or(command.get_about()).unwrap();
@@ -75,16 +88,21 @@ fn append_command(page: &mut String, command: &Command, name: &str) {
     )
     .unwrap();
 
-    let arguments = command.get_arguments();
-    let arguments = arguments.filter(|arg| !arg.is_hide_set() && arg.get_id() != "help");
-    let mut arguments: Vec<_> = arguments.collect();
-    arguments.sort_by_key(|arg| !arg.is_positional());
-    if !arguments.is_empty() {
-        page.push_str("\n| argument | description |\n|---|---|\n");
-    }
-    for arg in arguments {
-        let cells = [format!("`{arg}`"), describe(arg)].map(|cell| cell.replace('|', "\\|"));
-        writeln!(page, "| {} |", cells.join(" | ")).unwrap();
+    let (shared, mut own): (Vec<_>, Vec<_>) =
+        visible_arguments(command).partition(|arg| common.contains_key(&table_row(arg)));
+    own.sort_by_key(|arg| !arg.is_positional());
+    append_table(page, own.into_iter().map(table_row).collect());
+    if !shared.is_empty() {
+        let names: Vec<_> = shared
+            .iter()
+            .map(|arg| format!("`--{}`", arg.get_long().unwrap()))
+            .collect();
+        writeln!(
+            page,
+            "\n[Common options](#common-options): {}.",
+            names.join(", ")
+        )
+        .unwrap();
     }
     let script = examples::script(name);
     if !script.is_empty() {
@@ -92,9 +110,39 @@ fn append_command(page: &mut String, command: &Command, name: &str) {
     }
     for child in command.get_subcommands() {
         if !child.is_hide_set() && child.get_name() != "help" {
-            append_command(page, child, &format!("{name} {}", child.get_name()));
+            append_command(page, child, &format!("{name} {}", child.get_name()), common);
         }
     }
+}
+
+fn visible_arguments(command: &Command) -> impl Iterator<Item = &Arg> {
+    command
+        .get_arguments()
+        .filter(|arg| !arg.is_hide_set() && arg.get_id() != "help")
+}
+
+fn count_rows(command: &Command, uses: &mut BTreeMap<String, usize>) {
+    for arg in visible_arguments(command).filter(|arg| !arg.is_positional()) {
+        *uses.entry(table_row(arg)).or_default() += 1;
+    }
+    for child in command
+        .get_subcommands()
+        .filter(|child| !child.is_hide_set())
+    {
+        count_rows(child, uses);
+    }
+}
+
+fn append_table(page: &mut String, rows: Vec<String>) {
+    if !rows.is_empty() {
+        page.push_str("\n| argument | description |\n|---|---|\n");
+        page.extend(rows);
+    }
+}
+
+fn table_row(arg: &Arg) -> String {
+    let cells = [format!("`{arg}`"), describe(arg)].map(|cell| cell.replace('|', "\\|"));
+    format!("| {} |\n", cells.join(" | "))
 }
 
 /// Returns an argument's help on one line, with its values, default and environment variable.
