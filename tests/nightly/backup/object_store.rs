@@ -1,14 +1,14 @@
 //! Tests pruning and off-site copies of backups.
 //!
 //! Old backups, and the archive files that only they needed, are pruned while the archiver runs.
-//! The commands from the manual then copy the rest to an S3 object store and back, and the latest
-//! rows are restored from the copy, although the commands also ran on a backup disk that was emptied,
-//! unmounted and replaced.
+//! The off-site script and the manual's restic commands then copy the rest to an S3 object store and back. The latest
+//! rows are restored from each copy, although the script also ran on a backup disk that was emptied, unmounted and replaced.
 
 use std::fs::{File, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use quorate_mysqld::default_cache;
@@ -18,6 +18,7 @@ use quorate_tests::{
     run_quorate,
 };
 use quorate_types::GtidSet;
+use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::Value;
 
 use crate::BINARY;
@@ -26,8 +27,10 @@ const MANUAL: &str = include_str!("../../../docs/operations/backup.md");
 const SECTION_HEADING: &str = "## Copy backups to an object store";
 /// The Python packages of moto, a mock S3 server.
 const S3_PACKAGES: [&str; 3] = ["moto[s3]==5.2.5", "flask==3.1.3", "flask-cors==6.0.5"];
-/// The file in which the test keeps the ID of the disk that it has lost.
-const FIRST_DISK_ID: &str = "first-disk-id";
+const OFFSITE: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/../crates/quorate/containers/chart/files/offsite"
+);
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -88,23 +91,17 @@ async fn pruned_backups_restore_from_s3() {
     let server = ObjectStore::start(root.path()).await;
     // The archiver keeps writing during the copy.
     let manual = ManualCommands::prepare(&server, &store).await;
-    for command in [
-        "rclone config",
-        "date",
-        "rclone copy /var",
-        "rclone sync",
-        "restic init",
-        "restic backup",
-    ] {
-        manual.assert_succeeds(command);
-    }
+    // This also creates the bucket.
+    manual.restic("init");
+    manual.restic("backup");
+    let copy = manual.start_offsite();
+    manual.wait_for_check(true).await;
     writer.finish().await;
     archiver.stop();
     cluster.stop();
-    manual.lose_backup_disk(&dir);
-    for command in ["rclone lsf", "rclone copy vault", "restic restore"] {
-        manual.assert_succeeds(command);
-    }
+    let disk = manual.lose_backup_disk(&dir, copy).await;
+    manual.assert_succeeds(&format!("{OFFSITE} fetch ~/copy {disk}"));
+    manual.restic("restore");
     assert_copies_restore(root.path(), &store, &point).await;
 }
 
@@ -187,16 +184,46 @@ impl<'a> ManualCommands<'a> {
         Self { server, store }
     }
 
-    /// Runs the scheduled commands after each way of losing the files in `cluster_dir`.
-    fn lose_backup_disk(&self, cluster_dir: &Path) {
-        let (id, root) = (self.store.join("disk-id"), &self.server.root);
-        std::fs::rename(cluster_dir, root.join("lost")).expect("remove the backups");
-        self.assert_succeeds("rclone copy /var");
-        assert!(!self.run("rclone sync").status.success(), "an emptied disk");
-        std::fs::rename(&id, root.join(FIRST_DISK_ID)).expect("remove the disk's ID");
-        for command in ["rclone copy /var", "rclone sync"] {
-            assert!(!self.run(command).status.success(), "an unmounted disk");
+    fn start_offsite(&self) -> OffsiteCopy {
+        let mut command = self.shell(&format!("exec {OFFSITE} copy {}", self.store.display()));
+        OffsiteCopy(
+            command
+                .process_group(0)
+                .spawn()
+                .expect("start the off-site copy"),
+        )
+    }
+
+    async fn wait_for_check(&self, succeeds: bool) {
+        let mut check = self.shell(&format!("{OFFSITE} check"));
+        let is_expected =
+            async || check.output().expect("run the check").status.success() == succeeds;
+        assert!(
+            eventually(3 * TIMEOUT, is_expected).await,
+            "the check's success is not {succeeds}"
+        );
+    }
+
+    /// Waits for a successful upload of the archive and of the backups.
+    async fn wait_for_uploads(&self) {
+        for name in ["copy_archive.ok", "copy_backups.ok"] {
+            let file = self.server.root.join("state").join(name);
+            let _ = std::fs::remove_file(&file);
+            assert!(eventually(TIMEOUT, async || file.exists()).await, "{name}");
         }
+    }
+
+    /// Lets the script see each way of losing the files in `cluster_dir`. Returns the ID of the lost disk.
+    async fn lose_backup_disk(&self, cluster_dir: &Path, copy: OffsiteCopy) -> String {
+        let (id, root) = (self.store.join("disk-id"), &self.server.root);
+        let disk = std::fs::read_to_string(&id).expect("read the disk's ID");
+        std::fs::remove_file(&id).expect("remove the disk's ID");
+        self.wait_for_check(false).await;
+        std::fs::rename(cluster_dir, root.join("lost")).expect("remove the backups");
+        std::fs::write(&id, &disk).expect("restore the disk's ID");
+        self.wait_for_uploads().await;
+        drop(copy);
+        std::fs::remove_file(&id).expect("remove the disk's ID");
         // A new archive reuses the names of the old one's files.
         std::fs::create_dir_all(cluster_dir.join("archive")).expect("create a new archive");
         for file in root
@@ -208,38 +235,42 @@ impl<'a> ManualCommands<'a> {
             let path = cluster_dir.join("archive").join(file.file_name());
             std::fs::write(path, "other contents").expect("write a new archive file");
         }
-        self.assert_succeeds("date");
-        self.assert_succeeds("rclone copy /var");
+        let _copy = self.start_offsite();
+        self.wait_for_uploads().await;
+        disk
     }
 
-    fn assert_succeeds(&self, words: &str) {
-        let output = self.run(words);
-        assert!(output.status.success(), "{words}: {output:?}");
+    fn assert_succeeds(&self, command: &str) {
+        let output = self.shell(command).output().expect("run a command");
+        assert!(output.status.success(), "{command}: {output:?}");
     }
 
-    /// Runs the first command that contains `words`, ignoring the repository of a restic command.
-    fn run(&self, words: &str) -> Output {
+    /// Runs the manual's first restic command with this verb.
+    fn restic(&self, verb: &str) {
         let (_, section) = MANUAL
             .split_once(SECTION_HEADING)
             .expect("find the section in the manual");
         let mut commands = section.lines().filter_map(|line| line.strip_prefix("$ "));
-        let is_match = |line: &&str| match words.strip_prefix("restic ") {
-            Some(verb) => line.starts_with("restic") && line.contains(&format!(" {verb}")),
-            None => line.contains(words),
-        };
         let root = &self.server.root;
-        let first_disk = std::fs::read_to_string(root.join(FIRST_DISK_ID)).unwrap_or_default();
         let command = commands
-            .find(is_match)
-            .expect(words)
+            .find(|line| line.starts_with("restic") && line.contains(&format!(" {verb}")))
+            .expect(verb)
             .replace("/tmp/", &format!("{}/", root.display()))
             .replace("/var/backups/quorate", &self.store.display().to_string())
-            .replace("disk-2026-12-21-144006", first_disk.trim())
             .replace("https://s3.example", &self.server.url);
-        println!("{command}");
+        self.assert_succeeds(&command);
+    }
+
+    fn shell(&self, script: &str) -> Command {
+        let root = &self.server.root;
         let path = std::env::var("PATH").unwrap_or_default();
-        let output = Command::new("sh")
-            .args(["-c", &command])
+        let mut command = Command::new("sh");
+        command
+            .args(["-c", script])
+            .env("QUORATE_S3_BUCKET", "restic/offsite")
+            .env("QUORATE_S3_ENDPOINT", &self.server.url)
+            .env("QUORATE_S3_STATE_DIR", root.join("state"))
+            .env("QUORATE_S3_INTERVAL_S", "1")
             .env("PATH", format!("{}/bin:{path}", root.display()))
             .env("HOME", root)
             .env(
@@ -250,9 +281,8 @@ impl<'a> ManualCommands<'a> {
             .env("AWS_SECRET_ACCESS_KEY", "something")
             .env("RESTIC_PASSWORD", "something")
             // rclone 1.60 exits if this variable is set. The mock server does not use TLS.
-            .env_remove("AWS_CA_BUNDLE")
-            .output();
-        output.expect("run a command")
+            .env_remove("AWS_CA_BUNDLE");
+        command
     }
 }
 
@@ -260,5 +290,17 @@ impl Drop for ObjectStore {
     fn drop(&mut self) {
         let _ = self.server.kill();
         let _ = self.server.wait();
+    }
+}
+
+/// The process group of `offsite copy`, which is killed on drop.
+struct OffsiteCopy(Child);
+
+impl Drop for OffsiteCopy {
+    fn drop(&mut self) {
+        let _ = (
+            kill_process_group(Pid::from_child(&self.0), Signal::KILL),
+            self.0.wait(),
+        );
     }
 }
