@@ -21,7 +21,7 @@ const KEEP_BYTES_MIN: u64 = 8 << 20;
 /// The free space that a rotation needs. mysqld aborts if it cannot create the next file.
 const ROTATION_FREE_BYTES_MIN: u64 = 16 << 20;
 /// A purge blocks rotations, which block commits.
-const FILES_PER_PURGE_MAX: usize = 64;
+const FILES_PER_PURGE_MAX: usize = 8;
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Debug, thiserror::Error)]
