@@ -22,11 +22,12 @@ use crate::{EncodedLogRecord, Error, RaftMetadataKey, Write};
 /// file only if it is smaller than a quarter of this. Larger pages go to blob files, which it never
 /// syncs.
 const SEGMENT_BYTES: usize = 8 << 20;
-/// The number of purged values that one write deletes, so that a large purge never blocks a write.
-/// To keep up, a write also deletes twice as many values as it adds.
-const SWEEP_VALUES: usize = 256;
+/// The number of purged values of the index that one sync deletes, so that a large purge never blocks a write.
+/// To keep up, a sync also deletes twice as many values as were added.
+const SWEPT_ACCEPTED_VALUES: usize = 256;
+/// The same for the log's large values, and the most that are deleted between two syncs of sled's file.
 /// sled rewrites about as many bytes as it deletes, and must not write a whole segment between syncs.
-const SWEPT_LOG_VALUES_PER_SYNC: usize = 64;
+const SWEPT_LOG_VALUES: usize = 64;
 /// The number of syncs between two updates of the watermark file. sled's blob directory is checked
 /// at the same interval.
 const SYNCS_PER_WATERMARK: u64 = 256;
@@ -52,6 +53,9 @@ pub(super) struct SledStore {
     log_unswept: bool,
     /// Whether the tree of accepted transactions may still hold purged values that must be deleted.
     accepted_unswept: bool,
+    /// The number of values that were added to those two trees since the last sync.
+    added_log_values: usize,
+    added_accepted_values: usize,
     /// Set after an error. The contents are then unknown, so all further writes and syncs fail.
     failed: bool,
 }
@@ -125,6 +129,8 @@ impl SledStore {
             watermark,
             log_unswept: true,
             accepted_unswept: true,
+            added_log_values: 0,
+            added_accepted_values: 0,
             failed: false,
         };
         // Make the recovered data durable, including the directory entries, before anyone acts on
@@ -147,11 +153,12 @@ impl SledStore {
 
     fn try_write(&mut self, writes: Vec<Write>) -> Result<(), SledStoreError> {
         self.restore_headroom();
-        let (mut log_values, mut accepted_values) = (0, 0);
         for write in writes {
             match &write {
-                Write::Append(_) => log_values += write.bytes() as usize / VALUE_BYTES_MAX,
-                Write::PutAccepted(records) => accepted_values += records.len(),
+                Write::Append(_) => {
+                    self.added_log_values += write.bytes() as usize / VALUE_BYTES_MAX
+                }
+                Write::PutAccepted(records) => self.added_accepted_values += records.len(),
                 _ => {}
             }
             match write {
@@ -164,7 +171,7 @@ impl SledStore {
                 Write::ClearAccepted => self.purge_accepted_below(LogIndex(u64::MAX))?,
             }
         }
-        self.sweep_some(log_values, accepted_values)
+        Ok(())
     }
 
     fn append(&mut self, records: &[EncodedLogRecord]) -> Result<(), SledStoreError> {
@@ -174,6 +181,7 @@ impl SledStore {
         let state = self.shared.state();
         if state.bounds.is_none() && first.index < state.log_floor {
             self.sweep_log(state.log_floor, usize::MAX)?;
+            self.flush()?;
             self.shared.set_floor(PurgeableTreeKind::Log, first.index)?;
         }
         self.shared.log.insert(records)?;
@@ -223,42 +231,43 @@ impl SledStore {
         if first < floor {
             // Delete the purged records before lowering the floor, or they would become visible
             // again.
-            while self.shared.accepted.sweep(floor, SWEEP_VALUES)? {}
+            while self.shared.accepted.sweep(floor, SWEPT_ACCEPTED_VALUES)? {}
             self.shared.set_floor(PurgeableTreeKind::Accepted, first)?;
         }
         self.shared.accepted.insert(records)
     }
 
-    fn sweep_some(
-        &mut self,
-        log_added: usize,
-        accepted_added: usize,
-    ) -> Result<(), SledStoreError> {
+    fn sweep_some(&mut self) -> Result<(), SledStoreError> {
         let state = self.shared.state();
+        let log_added = std::mem::take(&mut self.added_log_values);
+        let accepted_added = std::mem::take(&mut self.added_accepted_values);
         if self.log_unswept {
-            let values_max = SWEEP_VALUES + 2 * log_added;
-            self.log_unswept = self.sweep_log(state.log_floor, values_max)?;
+            let rounds = 1 + 2 * log_added / SWEPT_LOG_VALUES;
+            self.log_unswept = self.sweep_log(state.log_floor, rounds)?;
         }
         if self.accepted_unswept {
             let floor = state.accepted_floor;
-            let values_max = SWEEP_VALUES + 2 * accepted_added;
+            let values_max = SWEPT_ACCEPTED_VALUES + 2 * accepted_added;
             self.accepted_unswept = self.shared.accepted.sweep(floor, values_max)?;
         }
         Ok(())
     }
 
-    /// Deletes about `values_max` purged values of the log. Returns whether more may remain.
-    fn sweep_log(&mut self, floor: LogIndex, values_max: usize) -> Result<bool, SledStoreError> {
-        for _ in 0..values_max.div_ceil(SWEPT_LOG_VALUES_PER_SYNC) {
-            if !self.shared.log.sweep(floor, SWEPT_LOG_VALUES_PER_SYNC)? {
+    /// Deletes purged values of the log, and syncs between the rounds. Returns whether more may remain.
+    fn sweep_log(&mut self, floor: LogIndex, rounds_max: usize) -> Result<bool, SledStoreError> {
+        for round in 0..rounds_max {
+            if round > 0 {
+                self.flush()?;
+            }
+            if !self.shared.log.sweep(floor, SWEPT_LOG_VALUES)? {
                 return Ok(false);
             }
-            self.flush()?;
         }
         Ok(true)
     }
 
     fn try_sync(&mut self) -> Result<(), SledStoreError> {
+        self.sweep_some()?;
         self.syncs += 1;
         if self.syncs.is_multiple_of(SYNCS_PER_WATERMARK) {
             check_blobs(&self.shared.dir)?;
