@@ -31,6 +31,6 @@ fn commands_write_released_file_names() {
 /// Building the package takes minutes, so this test checks the directory that its units are copied from.
 #[test]
 fn package_has_released_systemd_units() {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/quorate/debian");
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/quorate/packaging");
     ReleasedList::load("systemd-units.txt").assert_all(|entry| path_exists(&dir, entry));
 }
