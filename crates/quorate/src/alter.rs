@@ -28,7 +28,7 @@ const STATUS_OUTAGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Run an online schema change on a large table.
 ///
 /// The primary creates a shadow table, copies the rows in small batches while tracking all writes,
-/// and then swaps the tables. Writes pause briefly (at most 5 s), and replicas do not lag. After a
+/// and then swaps the tables. Writes pause briefly for that, and replicas do not lag. After a
 /// failover the new primary continues the change. Ctrl-C exits this command but does not cancel the
 /// change.
 #[derive(Debug, clap::Args)]
