@@ -19,7 +19,6 @@ const CORE_MODULES: &[&str] = &[
     "clock",
     "connection_counter",
     "history",
-    "lock",
     "metrics",
     "rpc",
     "tasks",
@@ -100,15 +99,15 @@ fn find_feature_imports(modules: &Modules<'_>) -> Vec<String> {
 #[test]
 fn finds_features_in_the_core() {
     for (code, is_rejected) in [
-        ("use crate::lock::lock; use quorate_types::Epoch;", false),
-        ("use crate::{lock::lock, verify::start};", true),
+        ("use crate::clock::Clock; use quorate_types::Epoch;", false),
+        ("use crate::{clock::Clock, verify::start};", true),
         ("fn f() { super::verify::start() }", true),
         ("use quorate_schema_change::start;", true),
         ("fn f() { quorate_schema_change::start() }", true),
     ] {
         let files = [
             ("crates/node/src/lib.rs", ""),
-            ("crates/node/src/lock.rs", ""),
+            ("crates/node/src/clock.rs", ""),
             ("crates/node/src/verify.rs", ""),
             ("crates/node/src/core.rs", code),
         ];

@@ -1,9 +1,10 @@
 //! Measures the work that commits are waiting for: syncs of a disk, and proposals that are not applied yet.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Times the synced writes of one writer, for one reader. Clones share the same state.
@@ -31,11 +32,11 @@ pub struct SyncSample {
 
 impl SyncTimer {
     pub fn start(&self) {
-        self.totals().running_since = Some(Instant::now());
+        self.0.lock().running_since = Some(Instant::now());
     }
 
     pub fn finish(&self) {
-        let mut totals = self.totals();
+        let mut totals = self.0.lock();
         if let Some(since) = totals.running_since.take() {
             let duration = since.elapsed();
             totals.count = totals.count.saturating_add(1);
@@ -47,7 +48,7 @@ impl SyncTimer {
     /// Returns the syncs since the previous call.
     #[must_use]
     pub fn take_sample(&self) -> SyncSample {
-        let mut totals = self.totals();
+        let mut totals = self.0.lock();
         let running_since = totals.running_since;
         let finished = std::mem::take(&mut *totals);
         totals.running_since = running_since;
@@ -56,10 +57,6 @@ impl SyncTimer {
             mean: finished.total.checked_div(finished.count),
             longest: finished.longest,
         }
-    }
-
-    fn totals(&self) -> MutexGuard<'_, SyncTotals> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -5,9 +5,9 @@
 //! which a follower refuses its vote, stay the same.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_types::{LeaderId, NodeId, Term};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -147,7 +147,7 @@ impl ElectionBackoff {
 
     /// Locks the state, and removes what has expired.
     fn state(&self, now: Instant) -> MutexGuard<'_, BackoffState> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         state
             .pauses
             .retain(|(at, _)| now.duration_since(*at) < PAUSE_MEMORY);

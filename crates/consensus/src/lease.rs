@@ -5,10 +5,11 @@
 //! suspended. This lease uses the boot-time clock, which keeps running.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use quorate_types::{LeaderId, NodeId};
 
 /// The fraction (numerator, denominator) of the maximum election timeout that the leader uses as
@@ -125,10 +126,7 @@ impl LeaderLease {
 
     /// Changes the state. Every check that begins after the return sees the change.
     fn update(&self, change: impl FnOnce(&mut LeaseState)) {
-        let _guard = self
-            .update_lock
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.update_lock.lock();
         let mut state = LeaseState::clone(&self.state.load());
         change(&mut state);
         self.state.store(Arc::new(state));

@@ -118,7 +118,8 @@ pub(crate) fn lossy_string(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-pub(crate) fn put_lenenc(out: &mut Vec<u8>, value: u64) {
+/// Appends a length-encoded integer.
+pub fn put_lenenc(out: &mut Vec<u8>, value: u64) {
     match value {
         0..=0xfa => out.put_u8(value as u8),
         0xfb..=0xffff => {

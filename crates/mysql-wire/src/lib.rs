@@ -39,7 +39,7 @@ pub use command::{
     BinlogDump, BinlogDumpGtid, ClientCommand, CommandParseError, DUMP_HEARTBEAT_V2,
     DUMP_NON_BLOCK, RegisterReplica,
 };
-pub use cursor::ParseError;
+pub use cursor::{ParseError, put_lenenc};
 pub use error::ServerError;
 pub use handshake::{AuthSwitchRequest, CACHING_SHA2, HandshakeResponse, Scramble, ServerGreeting};
 pub use host_pattern::HostPattern;

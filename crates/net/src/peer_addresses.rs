@@ -7,9 +7,10 @@
 use std::collections::BTreeMap;
 use std::io::{Error, Result};
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -88,7 +89,7 @@ impl PeerAddressCache {
     /// Starts a lookup of `host`, unless one is in progress or was started very recently.
     fn refresh(&self, host: &str) -> watch::Sender<HostRecord> {
         let record = {
-            let mut hosts = self.hosts.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut hosts = self.hosts.lock();
             hosts.entry(host.to_owned()).or_default().clone()
         };
         let is_due = record.send_if_modified(|record| {
@@ -138,7 +139,7 @@ mod tests {
     fn cache() -> (PeerAddressCache, mpsc::Sender<Result<Vec<SocketAddr>>>) {
         let (results, next) = mpsc::channel();
         let next = Mutex::new(next);
-        let lookup = move |_: &str| next.lock().unwrap().recv().map_err(Error::other)?;
+        let lookup = move |_: &str| next.lock().recv().map_err(Error::other)?;
         (PeerAddressCache::new(Arc::new(lookup)), results)
     }
 
@@ -152,7 +153,7 @@ mod tests {
     }
 
     async fn wait_for_lookup(cache: &PeerAddressCache) {
-        let mut record = cache.hosts.lock().unwrap()["db1"].subscribe();
+        let mut record = cache.hosts.lock()["db1"].subscribe();
         let finished = record.wait_for(|record| !record.is_looking_up).await;
         finished.unwrap();
     }

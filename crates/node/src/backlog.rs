@@ -8,9 +8,10 @@ mod flow;
 mod queue;
 mod reader;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_binlog::TransactionOutline;
 use quorate_mysqld::Host;
 use quorate_net::Net;
@@ -31,7 +32,6 @@ use crate::core::server::SERVER_RESPONSE_TIMEOUT;
 use crate::core::shared_state::set_if_changed;
 use crate::feature_state::FeatureState;
 use crate::feature_state::backlog::LocalApplyBacklog;
-use crate::lock::lock;
 
 /// The interval at which the log is read and the estimate updated.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -122,7 +122,7 @@ impl BacklogTracker {
             let Some(server) = self.tracked_server() else {
                 continue;
             };
-            let resume_at = next.filter(|_| !lock(&self.backlog).is_ahead_of(&server.executed));
+            let resume_at = next.filter(|_| !self.backlog.lock().is_ahead_of(&server.executed));
             let read = self.read_new(&log, resume_at, &server.executed, &mut first_unread);
             // After a purge the server needs a clone, or the next seek finds its position.
             next = read.await.ok();
@@ -142,7 +142,7 @@ impl BacklogTracker {
         let mut next = match resume_at {
             Some(next) => next,
             None => {
-                lock(&self.backlog).clear();
+                self.backlog.lock().clear();
                 log.seek(executed).await?
             }
         };
@@ -156,9 +156,11 @@ impl BacklogTracker {
                     }
                     let work = reader::measure(log, transaction).await?;
                     let connection = work.connection;
-                    let cost = lock(&self.backlog).push(transaction.gtid(), work, now);
+                    let cost = self.backlog.lock().push(transaction.gtid(), work, now);
                     if entry.index >= *first_unread {
-                        lock(&self.flow).on_accepted(connection, cost.nominal, cost.estimated);
+                        self.flow
+                            .lock()
+                            .on_accepted(connection, cost.nominal, cost.estimated);
                     }
                 }
             }
@@ -167,7 +169,7 @@ impl BacklogTracker {
         }
         match state.open_transaction_start {
             Some(start) => self.announce(start).await?,
-            None => lock(&self.backlog).announce(None),
+            None => self.backlog.lock().announce(None),
         }
         Ok(next)
     }
@@ -176,7 +178,7 @@ impl BacklogTracker {
     /// prediction must include it from the moment of its commit.
     async fn announce(&self, mut parts: TransactionFragmentCursor) -> Result<(), LogReadError> {
         let gtid = parts.gtid;
-        if !lock(&self.backlog).is_announced(gtid) {
+        if !self.backlog.lock().is_announced(gtid) {
             let first = self
                 .context
                 .raft
@@ -186,7 +188,9 @@ impl BacklogTracker {
             let outline = first
                 .first()
                 .and_then(|start| TransactionOutline::read(start).ok());
-            lock(&self.backlog).announce(Some((gtid, outline.unwrap_or_default())));
+            self.backlog
+                .lock()
+                .announce(Some((gtid, outline.unwrap_or_default())));
         }
         Ok(())
     }
@@ -195,7 +199,7 @@ impl BacklogTracker {
     async fn publish(&self) {
         let mut tracked_successor = false;
         loop {
-            let items = u32::try_from(lock(&self.backlog).len()).unwrap_or(u32::MAX);
+            let items = u32::try_from(self.backlog.lock().len()).unwrap_or(u32::MAX);
             let interval = POLL_INTERVAL + POLL_INTERVAL_PER_ITEM * items;
             self.context.clock.sleep_aligned(interval).await;
             let Some(server) = self.tracked_server() else {
@@ -204,7 +208,7 @@ impl BacklogTracker {
             let (now, is_successor) = (Instant::now(), server.successor_lag.is_some());
             let is_same = std::mem::replace(&mut tracked_successor, is_successor) == is_successor;
             let estimate = {
-                let mut backlog = lock(&self.backlog);
+                let mut backlog = self.backlog.lock();
                 if server.reports_idle {
                     backlog.record_idle();
                 }
@@ -215,7 +219,7 @@ impl BacklogTracker {
                 transactions,
                 apply_time: estimate.reducible,
             });
-            lock(&self.flow).update(lag, now);
+            self.flow.lock().update(lag, now);
             let mut own = LocalApplyBacklog::default();
             if !is_successor && estimate.remaining >= REPORTED_MIN {
                 own.remaining = estimate.remaining;
@@ -246,8 +250,8 @@ impl<N: Net, H: Host> PeriodicCheck<N, H> for BacklogInspection {
         };
         let (backlog, now) = (&self.0.backlog, Instant::now());
         let is_own = tracked.successor_lag.is_none();
-        let head = lock(backlog).slow_head(now).filter(|_| is_own);
-        let tables = lock(backlog).tables_to_inspect(TABLES_PER_INSPECTION, now);
+        let head = backlog.lock().slow_head(now).filter(|_| is_own);
+        let tables = backlog.lock().tables_to_inspect(TABLES_PER_INSPECTION, now);
         if head.is_none() && tables.is_empty() {
             run.close_session();
             return Ok(());
@@ -256,13 +260,13 @@ impl<N: Net, H: Host> PeriodicCheck<N, H> for BacklogInspection {
         if let Some(gtid) = head
             && let Some(rows) = session.rows_applied().await?
         {
-            lock(backlog).set_progress(gtid, rows, Instant::now());
+            backlog.lock().set_progress(gtid, rows, Instant::now());
         }
         for table in tables {
             // A table whose query fails or waits for a metadata lock must not keep the others from being inspected.
-            lock(backlog).postpone_inspection(table.clone(), now);
+            backlog.lock().postpone_inspection(table.clone(), now);
             if let Some(lookup) = session.row_lookup(&table).await? {
-                lock(backlog).set_lookup(table, lookup);
+                backlog.lock().set_lookup(table, lookup);
             }
         }
         Ok(())

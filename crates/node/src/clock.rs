@@ -42,11 +42,6 @@ impl Clock {
 
     /// Sleeps for about `interval`, until a time at which other periodic tasks wake up too.
     pub(crate) fn sleep_aligned(&self, interval: Duration) -> Sleep {
-        sleep_until(self.aligned_deadline(Instant::now(), interval))
-    }
-
-    /// Rounds `start + interval` by at most half the interval, and by at most 50 ms.
-    pub(crate) fn aligned_deadline(&self, start: Instant, interval: Duration) -> Instant {
-        self.timers.round(start, interval)
+        sleep_until(self.timers.round(Instant::now(), interval))
     }
 }

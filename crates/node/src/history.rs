@@ -16,9 +16,10 @@ pub(crate) mod timeline;
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use file::HistoryFileRecord;
+use parking_lot::Mutex;
 use quorate_wire::v1::HistoryEntry;
 use tokio::sync::Notify;
 
@@ -26,7 +27,6 @@ use self::recent::EventRecorder;
 use crate::history::json::{
     ChartSample, HistoryEvent, HistoryEventKind, HistoryJson, LiveSamplesJson,
 };
-use crate::lock::lock;
 
 /// The number of samples that are retained: one per minute for a day.
 const SAMPLES_MAX: usize = 24 * 60;
@@ -164,7 +164,7 @@ impl MetricAndEventHistory {
             }
             None => *known == event,
         };
-        let is_new = !lock(&self.state).events.iter().any(is_same);
+        let is_new = !self.state.lock().events.iter().any(is_same);
         if is_new {
             self.add(HistoryFileRecord::Event(event));
         }
@@ -172,7 +172,7 @@ impl MetricAndEventHistory {
     }
 
     pub(crate) fn last_failover(&self) -> Option<HistoryEntry> {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         let failovers = state
             .events
             .iter()
@@ -188,19 +188,19 @@ impl MetricAndEventHistory {
     }
 
     pub(crate) fn add_live_sample(&self, sample: ChartSample) {
-        push_bounded(&mut lock(&self.state).live, sample, LIVE_SAMPLES_MAX);
+        push_bounded(&mut self.state.lock().live, sample, LIVE_SAMPLES_MAX);
     }
 
     pub(crate) fn live_json(&self, now_ms: u64) -> LiveSamplesJson {
         LiveSamplesJson {
             now_ms,
             every_ms: samples::LIVE_SAMPLE_INTERVAL.as_millis() as u64,
-            samples: lock(&self.state).live.iter().cloned().collect(),
+            samples: self.state.lock().live.iter().cloned().collect(),
         }
     }
 
     fn add(&self, record: HistoryFileRecord) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if self.file.is_some() {
             state.unwritten.push(record.clone());
             // The disk is hanging. Bound the queue, and rewrite the entire file once the disk
@@ -215,7 +215,7 @@ impl MetricAndEventHistory {
     }
 
     pub(crate) fn json(&self, now_ms: u64) -> HistoryJson {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         let mut events: Vec<HistoryEvent> = state.events.iter().cloned().collect();
         // Some events are recorded late and backdated, because they must last for a while to count.
         events.sort_by_key(|event| event.at_ms);
@@ -227,7 +227,7 @@ impl MetricAndEventHistory {
     }
 
     fn next_write(&self) -> PendingHistoryWrite {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let unwritten = std::mem::take(&mut state.unwritten);
         state.lines += unwritten.len();
         if state.is_file_intact && state.lines <= LINES_MAX {
@@ -267,7 +267,7 @@ pub(crate) async fn persist(recent: Arc<EventRecorder>) {
         }
         was_written = written.is_ok();
         if !was_written {
-            lock(&history.state).is_file_intact = false;
+            history.state.lock().is_file_intact = false;
         }
     }
 }
@@ -355,7 +355,7 @@ mod tests {
         let events = history.json(0).events;
         assert_eq!(events[1].what, "last");
         assert_eq!(events[0].what.chars().count(), TEXT_CHARS_MAX + 1);
-        assert!(lock(&history.state).unwritten.is_empty());
+        assert!(history.state.lock().unwritten.is_empty());
     }
 
     #[test]

@@ -13,6 +13,7 @@ mod tests;
 pub use crate::history::json::{
     ChartSample, HistoryEvent, HistoryEventKind, HistoryJson, LiveSamplesJson,
 };
-pub use client::{FetchStatusError, fetch_status};
+pub(crate) use client::send_request;
+pub use client::{FetchError, fetch_document, fetch_status};
 pub(crate) use serve::serve_incoming;
 pub use serve::{HealthCheckError, METRICS_CONTENT_TYPE, StatusSource, router, serve};

@@ -21,7 +21,6 @@ mod follow;
 mod fresh_reads;
 mod history;
 pub mod http;
-mod lock;
 mod metrics;
 mod monitor;
 mod node;

@@ -106,7 +106,7 @@ impl Node {
                 .tls
                 .as_ref()
                 .and_then(|files| files.proxy_ca.clone()),
-            port_tls: context.reception.tls.clone(),
+            port_tls: context.frontend.tls.clone(),
         }
     }
 
@@ -121,7 +121,7 @@ impl Node {
         parts: NodeDependencies<N, H, D>,
         bootstrap: bool,
     ) -> Result<Self, StartError> {
-        let (tls, reception) = (load_node_tls(&config)?, client_port_settings(&config)?);
+        let (tls, frontend) = (load_node_tls(&config)?, client_port_settings(&config)?);
         let mut random = SplitMix64::new(parts.seed);
         let mut disk = (parts.open_log)().map_err(StartError::Log)?;
         tracing::info!("opened the Raft log");
@@ -155,7 +155,7 @@ impl Node {
             clients: PeerClients::new(&parts.net, tls.as_ref(), &address_book),
             metrics: NodeMetrics::register(&mut registry, &handles.ack_delay),
             serving: ClientAdmissionState::new(handles.consensus.clone()),
-            memory: BackupTimeAndVersionStore::open_for(identity.cluster, parts.history.as_deref()),
+            facts: BackupTimeAndVersionStore::open_for(identity.cluster, parts.history.as_deref()),
             recent: EventRecorder::new(config.node, clock.clone(), parts.history).into(),
             shared: NodeStatusChannels::new(control::initial_status(&config)),
             features: Box::<FeatureState>::default(),
@@ -170,7 +170,7 @@ impl Node {
             host_name: parts.host_name,
             config,
             tls,
-            reception,
+            frontend,
             cluster: identity.cluster.expect("the cluster id is known"),
             identity,
             clock,

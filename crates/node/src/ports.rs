@@ -246,7 +246,7 @@ pub(crate) fn start_proxy<N: Net>(
         tls: context.tls.clone(),
         frontend: FrontendConfig {
             enforces_hosts: context.enforces_hosts(),
-            ..context.reception.clone()
+            ..context.frontend.clone()
         },
         node: config.node,
         local_gate: Some(services.own_gate.clone()),
@@ -284,7 +284,7 @@ pub(crate) fn start_proxy<N: Net>(
         &context.runtimes.sessions,
         proxy.run(ports.read_write, ports.read_only),
     );
-    if context.reception.keeps_sessions {
+    if context.frontend.keeps_sessions {
         tasks.spawn(password_cache::sync_passwords(
             context.clone(),
             handle.clone(),

@@ -43,7 +43,7 @@ use crate::password_cache::LocalAccountLookup;
 use crate::ports::{ProxyServices, start_gate, start_proxy};
 use crate::proposal_analysis::ProposalAnalysis;
 use crate::settings::shared_settings::SettingsSynchronizer;
-use crate::settings::statement_settings::AlterAndSettingsRpcService;
+use crate::settings::statement_settings::StatementsService;
 use crate::shutdown::ClientDrain;
 use crate::start::listeners::Listeners;
 use crate::start::member_file;
@@ -126,7 +126,7 @@ pub(crate) fn start_components<N: Net, H: Host>(
     let stopped = RoleStateMachineDriver::start(context, jobs, inputs, tasks);
     let follow = follow::start(context, &handles.consensus, server, state.clone(), tasks);
     start_server_monitoring(context, server, &state, handles, throttle, tasks);
-    let statements = AlterAndSettingsRpcService {
+    let statements = StatementsService {
         execute_with: SettingsSynchronizer::start(context, server, state, tasks),
         alter_handler: alter.remote,
     };

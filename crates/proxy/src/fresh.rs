@@ -10,17 +10,17 @@ pub(crate) mod error;
 pub(crate) mod session;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, ready};
+use parking_lot::Mutex;
 use quorate_types::{LogIndex, NodeId, ReadFreshness};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::fresh::commit_tracker::ClientCommitTracker;
 use crate::fresh::error::{FreshReadError, FreshnessRequirementError};
-use crate::locked::locked;
 use crate::session_directory::SessionConnection;
 use crate::{ClientProcess, ServerDependentViewNames};
 
@@ -126,12 +126,12 @@ impl CoalescedLogIndexRequest {
         commits: impl Fn() -> u64,
         request: impl Future<Output = Result<LogIndex, FreshReadError>>,
     ) -> Result<LogIndex, FreshReadError> {
-        if let Some(last) = locked(&self.last).filter(&is_reusable) {
+        if let Some(last) = self.last.lock().filter(&is_reusable) {
             return Ok(last.index);
         }
         // If a caller is cancelled during its request, the next one takes the lock and retries.
         let _guard = self.request_lock.lock().await;
-        if let Some(last) = locked(&self.last).filter(&is_reusable) {
+        if let Some(last) = self.last.lock().filter(&is_reusable) {
             return Ok(last.index);
         }
         let (requested_at, commits) = (Instant::now(), commits());
@@ -141,7 +141,7 @@ impl CoalescedLogIndexRequest {
             index,
             commits,
         };
-        *locked(&self.last) = Some(cached);
+        *self.last.lock() = Some(cached);
         Ok(index)
     }
 }
@@ -219,7 +219,7 @@ impl ReplicaCatchUpWaiter {
         let is_reusable =
             |last: &CachedLogIndex| last.index >= index && last.requested_at >= connected_at;
         let request = async { self.source.wait_until_visible(node, index).await };
-        let server = locked(&self.visible_index).entry(node).or_default().clone();
+        let server = self.visible_index.lock().entry(node).or_default().clone();
         server.get(is_reusable, || 0, request).await.map(drop)
     }
 
@@ -229,7 +229,9 @@ impl ReplicaCatchUpWaiter {
         &self,
         node: NodeId,
     ) -> Result<Arc<ServerDependentViewNames>, FreshReadError> {
-        let cached = locked(&self.local_views)
+        let cached = self
+            .local_views
+            .lock()
             .get(&node)
             .cloned()
             .unwrap_or_default();
@@ -237,7 +239,9 @@ impl ReplicaCatchUpWaiter {
             (_, None) => Ok(cached.1),
             (version, Some(views)) => {
                 let views = Arc::new(views);
-                locked(&self.local_views).insert(node, (version, views.clone()));
+                self.local_views
+                    .lock()
+                    .insert(node, (version, views.clone()));
                 Ok(views)
             }
         }

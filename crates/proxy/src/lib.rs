@@ -39,7 +39,6 @@ mod cached_watch;
 mod client_process;
 mod fresh;
 mod gate;
-mod locked;
 mod login;
 mod metrics;
 mod packets;

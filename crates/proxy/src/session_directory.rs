@@ -1,12 +1,11 @@
 //! Lists the server connections of each session on this node's ports, so that `KILL` can find them.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex};
 
+use parking_lot::Mutex;
 use quorate_types::NodeId;
-
-use crate::locked::locked;
 
 /// One connection of a session to a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,14 +63,16 @@ impl SessionDirectory {
         connection_id: u32,
     ) -> ConnectionListing {
         let key = (session.id, node, connection_id);
-        locked(&self.0).insert(key, (session.clone(), user.to_owned()));
+        self.0
+            .lock()
+            .insert(key, (session.clone(), user.to_owned()));
         ConnectionListing(self.clone(), key)
     }
 
     /// Returns all connections of the sessions that have `id` as their own or former id, or as that of one of their
     /// connections.
     pub(crate) fn find(&self, id: u32) -> Vec<SessionConnection> {
-        let entries = locked(&self.0);
+        let entries = self.0.lock();
         let matches = entries.iter().filter(|(key, (session, _))| {
             key.0 == id || key.2 == id || session.former_id() == Some(id)
         });
@@ -95,6 +96,6 @@ impl SessionDirectory {
 
 impl Drop for ConnectionListing {
     fn drop(&mut self) {
-        locked(&self.0.0).remove(&self.1);
+        self.0.0.lock().remove(&self.1);
     }
 }

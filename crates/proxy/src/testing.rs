@@ -4,11 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Error, ErrorKind, Result};
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt, ready};
+use parking_lot::Mutex;
 use quorate_mysql_wire::HandshakeResponse;
 use quorate_net::{
     ApplicationPortTls, BindAddress, BoxIo, Endpoint, Listener, Net, TlsInterceptor,
@@ -148,7 +149,7 @@ impl MemoryNet {
     fn dial(&self, to: &Endpoint, from: Option<IpAddr>) -> Result<BoxIo> {
         let refused = || Error::from(ErrorKind::ConnectionRefused);
         let (near, far) = tokio::io::duplex(PIPE_BYTES);
-        let listeners = self.listeners.lock().unwrap();
+        let listeners = self.listeners.lock();
         let listener = listeners.get(to).ok_or_else(refused)?;
         let far = match from {
             Some(from) => BoxIo::from_peer(far, from),
@@ -179,7 +180,7 @@ impl Net for MemoryNet {
 
     async fn listen(&self, at: &Endpoint) -> Result<Listener> {
         let (sender, mut receiver) = mpsc::unbounded_channel();
-        self.listeners.lock().unwrap().insert(at.clone(), sender);
+        self.listeners.lock().insert(at.clone(), sender);
         let incoming =
             futures_util::stream::poll_fn(move |cx| receiver.poll_recv(cx).map(|io| io.map(Ok)));
         Ok(Listener {
@@ -234,7 +235,7 @@ impl FakeRole {
 
     /// Expires the lease and notifies the subscribers.
     pub(crate) fn expire_lease(&self) {
-        *self.lease_until.lock().unwrap() = Duration::ZERO;
+        *self.lease_until.lock() = Duration::ZERO;
         // Notify only on a change: the caller is a subscriber too, and checks again whenever it is
         // notified.
         self.serving
@@ -242,7 +243,7 @@ impl FakeRole {
     }
 
     pub(crate) fn renew_lease(&self) {
-        *self.lease_until.lock().unwrap() = Duration::MAX;
+        *self.lease_until.lock() = Duration::MAX;
         self.serving.send_replace(*self.opened.borrow());
     }
 
@@ -272,7 +273,7 @@ impl RoleWatch for FakeRole {
 
     fn may_serve(&self, epoch: Epoch, now: Duration) -> bool {
         self.lease_checks.fetch_add(1, Ordering::SeqCst);
-        if now >= *self.lease_until.lock().unwrap() {
+        if now >= *self.lease_until.lock() {
             self.expire_lease();
         }
         *self.serving.borrow() == Some(epoch)
@@ -404,7 +405,7 @@ pub(crate) struct FakePeerContacts {
 impl crate::PeerContacts for FakePeerContacts {
     fn last_contact(&self, _: NodeId) -> crate::LastPeerContact {
         crate::LastPeerContact {
-            status_report: Some(self.lost_at.lock().unwrap().unwrap_or_else(Instant::now)),
+            status_report: Some(self.lost_at.lock().unwrap_or_else(Instant::now)),
             heartbeat: None,
         }
     }
@@ -470,7 +471,7 @@ pub(crate) struct FakeSessions {
 
 impl MysqldSessionControl for FakeSessions {
     fn kill_session(&self, id: u32) -> BoxFuture<'_, bool> {
-        self.killed.lock().unwrap().insert(id);
+        self.killed.lock().insert(id);
         ready(self.open.load(Ordering::SeqCst) > 0).boxed()
     }
 
@@ -479,14 +480,14 @@ impl MysqldSessionControl for FakeSessions {
             if let Some(time) = self.stop_duration {
                 tokio::time::sleep(time).await;
                 let open = self.open.load(Ordering::SeqCst);
-                self.open_when_stopped.lock().unwrap().push(open);
+                self.open_when_stopped.lock().push(open);
             }
         }
         .boxed()
     }
 
     fn may_commit(&self, _: u32) -> BoxFuture<'_, bool> {
-        let until = *self.commit_until.lock().unwrap();
+        let until = *self.commit_until.lock();
         ready(until.is_some_and(|until| Instant::now() < until)).boxed()
     }
 
@@ -501,7 +502,7 @@ pub(crate) struct FakeAccountList(pub(crate) Mutex<Vec<(String, String)>>);
 
 impl AccountLister for FakeAccountList {
     fn list_accounts(&self) -> BoxFuture<'_, Result<Vec<(String, String)>>> {
-        ready(Ok(self.0.lock().unwrap().clone())).boxed()
+        ready(Ok(self.0.lock().clone())).boxed()
     }
 }
 
@@ -573,7 +574,7 @@ async fn start_node(
     net.serve(&port(id, 5), session).await;
     let mut parts = gate_parts(net, &role, id, port(id, 5));
     parts.peers = Arc::new(FakeClonePermits(move |node: NodeId| {
-        *permitted.lock().unwrap() == Some(node)
+        *permitted.lock() == Some(node)
     }));
     let gate = start_gate(net, parts).await;
     let (proxy, handle) = Proxy::new(ProxyDependencies {
@@ -598,7 +599,7 @@ async fn echo(mut io: BoxIo, id: NodeId, received: Arc<Mutex<Vec<u8>>>) {
     io.write_all(&packet(0, &[10, id.0 as u8])).await.unwrap();
     let mut buffer = [0; 4096];
     while let Ok(count @ 1..) = io.read(&mut buffer).await {
-        received.lock().unwrap().extend_from_slice(&buffer[..count]);
+        received.lock().extend_from_slice(&buffer[..count]);
         // Let other tasks run before responding, as a real server's latency would.
         tokio::task::yield_now().await;
         let _ = io.write_all(&buffer[..count]).await;

@@ -1,9 +1,10 @@
 //! The delay that flow control and consistency checks add to semi-sync ACKs.
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
 use tokio::time::Instant;
@@ -30,19 +31,13 @@ impl SemiSyncAckDelay {
 
     /// Holds back the ACKs that become due within `duration`, so that the primary commits nothing for that long.
     pub fn pause_for(&self, duration: Duration) {
-        let mut until = self
-            .paused_until
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut until = self.paused_until.lock();
         *until = (*until).max(Some(Instant::now() + duration));
     }
 
     /// Returns how long an ACK that is due now must wait.
     pub(crate) fn for_next_ack(&self) -> Duration {
-        let until = *self
-            .paused_until
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let until = *self.paused_until.lock();
         let paused = until.map(|until| until.saturating_duration_since(Instant::now()));
         self.get().max(paused.unwrap_or_default())
     }

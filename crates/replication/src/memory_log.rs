@@ -1,9 +1,10 @@
 //! A [`CommittedLog`] in memory, for the tests of its readers.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_binlog::build::EventBuilder;
 use quorate_types::{
     AcceptedEntry, AcceptedTransaction, BinlogSource, Epoch, Gtid, GtidSet, LogIndex, LogReadError,
@@ -37,10 +38,7 @@ impl MemoryLog {
         let gtid = Self::gtid(index);
         let transaction = match large {
             true => {
-                self.parts
-                    .lock()
-                    .expect("mutex poisoned")
-                    .insert(gtid, events);
+                self.parts.lock().insert(gtid, events);
                 let entries = LogIndex(index - 1)..=LogIndex(index);
                 AcceptedTransaction::Fragmented(TransactionFragmentCursor::new(
                     gtid, epoch, entries,
@@ -61,15 +59,12 @@ impl MemoryLog {
             },
             transactions: vec![transaction],
         };
-        self.entries
-            .lock()
-            .expect("mutex poisoned")
-            .insert(entry.index, entry);
+        self.entries.lock().insert(entry.index, entry);
         self.applied.send_replace(LogIndex(index));
     }
 
     fn check(&self, from: LogIndex) -> Result<(), LogReadError> {
-        let first = *self.first.lock().expect("mutex poisoned");
+        let first = *self.first.lock();
         match from < first {
             true => Err(LogReadError::Purged { first }),
             false => Ok(()),
@@ -97,7 +92,7 @@ impl CommittedLog for MemoryLog {
     /// Returns one entry per call, so that callers must handle multiple batches.
     async fn read(&self, from: LogIndex, _: usize) -> Result<TransactionReadBatch, LogReadError> {
         self.check(from)?;
-        let entries = self.entries.lock().expect("mutex poisoned");
+        let entries = self.entries.lock();
         let entry = entries.range(from..).next().map(|(_, entry)| entry.clone());
         let next = entry
             .as_ref()
@@ -114,8 +109,6 @@ impl CommittedLog for MemoryLog {
     ) -> Result<Vec<Bytes>, LogReadError> {
         self.check(unread.next)?;
         unread.next = unread.last.next();
-        Ok(vec![
-            self.parts.lock().expect("mutex poisoned")[&unread.gtid].clone(),
-        ])
+        Ok(vec![self.parts.lock()[&unread.gtid].clone()])
     }
 }

@@ -4,9 +4,10 @@
 use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_types::{LogIndex, SplitMix64};
 
 use crate::contents::{InMemoryLogContents, bounds_after};
@@ -61,7 +62,7 @@ impl MemoryDisk {
     /// ones that survives too: none, all or some. The prefix may end between two records of one
     /// write. All existing handles and readers become invalid.
     pub fn crash(&self, seed: u64) {
-        let mut shared = self.lock();
+        let mut shared = self.shared.lock();
         shared.generation += 1;
         let pending = std::mem::take(&mut shared.pending);
         for write in surviving_writes(pending, seed) {
@@ -76,7 +77,7 @@ impl MemoryDisk {
     #[must_use]
     pub fn reopen(&self) -> Self {
         let next = self.reopen_unsynced();
-        let mut shared = self.lock();
+        let mut shared = self.shared.lock();
         shared.durable = shared.visible.clone();
         shared.pending.clear();
         next
@@ -86,7 +87,7 @@ impl MemoryDisk {
     /// sync requests.
     #[must_use]
     pub fn reopen_unsynced(&self) -> Self {
-        let mut shared = self.lock();
+        let mut shared = self.shared.lock();
         shared.generation += 1;
         shared.clear_faults();
         Self {
@@ -100,7 +101,7 @@ impl MemoryDisk {
     #[must_use]
     pub fn copy(&self) -> Self {
         let copy = self.image();
-        copy.lock().is_copy = true;
+        copy.shared.lock().is_copy = true;
         copy
     }
 
@@ -108,7 +109,7 @@ impl MemoryDisk {
     /// image. The new disk does not report that it is a copy.
     #[must_use]
     pub fn image(&self) -> Self {
-        let durable = self.lock().durable.clone();
+        let durable = self.shared.lock().durable.clone();
         let shared = MemoryDiskState {
             visible: durable.clone(),
             durable,
@@ -122,24 +123,24 @@ impl MemoryDisk {
 
     /// Makes the next `write` fail without changing anything.
     pub fn fail_next_write(&self) {
-        self.lock().fail_next_write = true;
+        self.shared.lock().fail_next_write = true;
     }
 
     /// Makes the next `sync` fail, and all later ones until the disk is reopened. A crash then
     /// preserves an arbitrary prefix of the unsynced writes.
     pub fn fail_next_sync(&self) {
-        self.lock().fail_next_sync = true;
+        self.shared.lock().fail_next_sync = true;
     }
 
     /// Makes all reads fail until the disk is reopened.
     pub fn fail_reads(&self) {
-        self.lock().fail_reads = true;
+        self.shared.lock().fail_reads = true;
     }
 
     /// Cancels the write and sync failures that have not been triggered yet. A sync that has
     /// already failed remains final.
     pub fn fail_no_more(&self) {
-        let mut shared = self.lock();
+        let mut shared = self.shared.lock();
         shared.fail_next_write = false;
         shared.fail_next_sync = false;
     }
@@ -147,17 +148,11 @@ impl MemoryDisk {
     /// Sets the disk's capacity. A write that would make the contents exceed it fails with a
     /// disk-full error.
     pub fn set_bytes_max(&self, bytes_max: Option<u64>) {
-        self.lock().bytes_max = bytes_max;
-    }
-
-    /// Locks the shared state, ignoring poisoning. A panic under the lock has already stopped its
-    /// own thread, and the other threads may continue in order to report it.
-    fn lock(&self) -> MutexGuard<'_, MemoryDiskState> {
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.lock().bytes_max = bytes_max;
     }
 
     fn lock_if_current(&self) -> Result<MutexGuard<'_, MemoryDiskState>, Error> {
-        let shared = self.lock();
+        let shared = self.shared.lock();
         if shared.generation == self.generation {
             return Ok(shared);
         }
@@ -214,7 +209,7 @@ impl LogDisk for MemoryDisk {
     }
 
     fn is_copy(&self) -> bool {
-        self.lock().is_copy
+        self.shared.lock().is_copy
     }
 
     fn make_original(&mut self) -> Result<(), Error> {

@@ -3,9 +3,10 @@
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_replication::CommittedLog;
 use quorate_types::{
     AcceptedEntry, AcceptedTransaction, BinlogSource, Epoch, GtidSet, LeaderId, LogId, LogIndex,
@@ -97,7 +98,7 @@ impl ArchiveTransactionSource {
 
     /// Opens the planned file `number` (starting at 1), or returns `None` past the last file.
     fn open(&self, number: u64) -> std::io::Result<Option<Arc<OpenArchivedBinlog>>> {
-        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.current.lock();
         if let Some(open) = current.as_ref().filter(|open| open.number == number) {
             return Ok(Some(open.clone()));
         }

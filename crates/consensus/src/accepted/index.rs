@@ -3,8 +3,9 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quorate_storage::EncodedLogRecord;
 use quorate_types::{GtidSet, LogIndex};
 
@@ -50,10 +51,6 @@ struct TransactionIndexState {
 }
 
 impl AcceptedTransactionIndex {
-    fn inner(&self) -> MutexGuard<'_, TransactionIndexState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Rebuilds the in-memory state from the index records on disk for the entries `first..=last`.
     /// `accepted` is the accepted GTID set as of entry `last`.
     pub(crate) fn load(
@@ -78,7 +75,7 @@ impl AcceptedTransactionIndex {
             }
         })?;
         let unreadable = accepted.difference(&readable);
-        let mut inner = self.inner();
+        let mut inner = self.0.lock();
         *inner = TransactionIndexState {
             last_on_disk: Some(last),
             unreadable: Arc::new(unreadable.clone()),
@@ -96,7 +93,7 @@ impl AcceptedTransactionIndex {
     /// Resets the index to a snapshot from another node that ends at entry `last`. All GTIDs in the
     /// snapshot's `accepted` set become unreadable.
     pub(crate) fn reset_to_snapshot(&self, accepted: &GtidSet, last: LogIndex) {
-        *self.inner() = TransactionIndexState {
+        *self.0.lock() = TransactionIndexState {
             last_on_disk: Some(last),
             unreadable: Arc::new(accepted.clone()),
             first_readable: last.next(),
@@ -107,7 +104,7 @@ impl AcceptedTransactionIndex {
     /// Appends an index record. `accepted` is the accepted GTID set including the record's
     /// transactions.
     pub(crate) fn push(&self, record: Arc<TransactionIndexRecord>, accepted: &GtidSet) {
-        let mut inner = self.inner();
+        let mut inner = self.0.lock();
         if inner.since_checkpoint == 0 {
             let after = record.index.next();
             inner.checkpoints.insert(after, Arc::new(accepted.clone()));
@@ -121,7 +118,7 @@ impl AcceptedTransactionIndex {
 
     /// Records that all index records up to and including `last` can now be read from disk.
     pub(crate) fn on_records_written(&self, last: LogIndex) {
-        let mut inner = self.inner();
+        let mut inner = self.0.lock();
         inner.last_on_disk = inner.last_on_disk.max(Some(last));
         inner.evict();
     }
@@ -129,7 +126,7 @@ impl AcceptedTransactionIndex {
     /// Marks `gtids` as unreadable from this node's log. If `upto` is given, entries up to and
     /// including it are never read again, and their cached records and checkpoints are dropped.
     pub(crate) fn mark_unreadable(&self, gtids: &GtidSet, upto: Option<LogIndex>) {
-        let mut inner = self.inner();
+        let mut inner = self.0.lock();
         Arc::make_mut(&mut inner.unreadable).union(gtids);
         if let Some(upto) = upto {
             inner.checkpoints = inner.checkpoints.split_off(&upto.next());
@@ -144,7 +141,7 @@ impl AcceptedTransactionIndex {
     /// would silently skip them. The index records are kept, because a repair compares their
     /// checksums.
     pub(crate) fn reset_baseline(&self, accepted: &GtidSet, upto: LogIndex) {
-        let mut inner = self.inner();
+        let mut inner = self.0.lock();
         inner.unreadable = Arc::new(accepted.clone());
         inner.checkpoints = inner.checkpoints.split_off(&upto.next());
         inner.first_readable = inner.first_readable.max(upto.next());
@@ -152,7 +149,7 @@ impl AcceptedTransactionIndex {
 
     /// Returns the first log index that may still be read.
     pub(crate) fn first_readable(&self) -> LogIndex {
-        self.inner().first_readable
+        self.0.lock().first_readable
     }
 
     /// Returns the GTIDs that become unreadable when the entries `first..=upto` are purged.
@@ -190,14 +187,14 @@ impl AcceptedTransactionIndex {
     }
 
     pub(crate) fn unreadable(&self) -> Arc<GtidSet> {
-        self.inner().unreadable.clone()
+        self.0.lock().unreadable.clone()
     }
 
     /// Returns the last checkpoint before which every accepted GTID is in `executed`.
     pub(crate) fn find_checkpoint(&self, executed: &GtidSet) -> Option<LogIndex> {
         // The accepted set only grows along the log, so a binary search works.
         let checkpoints: Vec<(LogIndex, Arc<GtidSet>)> = {
-            let inner = self.inner();
+            let inner = self.0.lock();
             inner
                 .checkpoints
                 .iter()
@@ -218,7 +215,7 @@ impl AcceptedTransactionIndex {
         if first > last {
             return Some(Vec::new());
         }
-        let inner = self.inner();
+        let inner = self.0.lock();
         let complete = match inner.recent.keys().next() {
             Some(from) => *from <= first,
             None => inner.last_on_disk.is_none(),
@@ -239,7 +236,7 @@ impl AcceptedTransactionIndex {
         }
         // Read the cache first: a record that is evicted in the meantime is already on disk.
         let (recent, end) = {
-            let inner = self.inner();
+            let inner = self.0.lock();
             let from = inner.recent.keys().next().copied();
             let end = from.map_or(last.next(), |from| from.min(last.next()));
             (inner.recent_from(first, last), end)

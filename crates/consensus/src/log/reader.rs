@@ -3,10 +3,11 @@
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures_util::{Stream, stream};
 use openraft::{OptionalSend, RaftLogReader};
+use parking_lot::{Mutex, MutexGuard};
 use quorate_types::LogIndex;
 use tokio::sync::oneshot;
 
@@ -72,8 +73,7 @@ impl LogReader {
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, SharedLogState> {
-        // Ignore poisoning: no update panics halfway, and values are only ever replaced as a unit.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Returns the index of the first unpurged entry, or of the next entry if the log is empty.

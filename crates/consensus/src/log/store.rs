@@ -1,10 +1,11 @@
 //! openraft's `RaftLogStorage`: appending, truncating and purging entries, and persisting the vote.
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend};
+use parking_lot::Mutex;
 use quorate_storage::{EncodedLogRecord, LogDisk, LogRead, RaftMetadataKey, Write};
 use quorate_types::{LogId, LogIndex};
 use tokio::time::Instant;
@@ -77,7 +78,7 @@ impl LogStore {
         }));
         let synced = state.clone();
         let on_synced = Box::new(move |append| {
-            let mut state = synced.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut state = synced.lock();
             state.tail.on_synced(append);
         });
         let hooks = WriteProgressCallbacks {

@@ -1,10 +1,11 @@
 //! The single writer of the Raft log's disk. It implements group commit: requests that are queued
 //! at the same time share one write and one sync.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::storage::IOFlushed;
+use parking_lot::Mutex;
 use quorate_storage::{EncodedLogRecord, LogDisk, Write};
 use quorate_types::LogIndex;
 use tokio::sync::mpsc::error::SendError;
@@ -162,7 +163,7 @@ impl LogWriter {
                 queue.send(request).await.map_err(|_| self.close_reason())
             }
             LogWriterBackend::Inline(disk_writer) => {
-                let mut disk_writer = disk_writer.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut disk_writer = disk_writer.lock();
                 disk_writer
                     .as_mut()
                     .ok_or(LogWriteError::Closed)?
@@ -205,10 +206,7 @@ impl LogWriter {
         match &self.target {
             LogWriterBackend::Queued(queue) => queue.close().await,
             LogWriterBackend::Inline(disk_writer) => {
-                disk_writer
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .take();
+                disk_writer.lock().take();
             }
         }
     }
@@ -234,7 +232,7 @@ impl WriterQueue {
             LogWriteCompletionMode::Lazy | LogWriteCompletionMode::Indexed(_)
         );
         if is_lazy && self.can_buffer(&request) {
-            let mut lazy = self.lazy();
+            let mut lazy = self.lazy.lock();
             lazy.bytes += request.bytes();
             lazy.requests.push(request);
             return Ok(());
@@ -244,7 +242,7 @@ impl WriterQueue {
 
     /// Returns whether the lazy buffer has room for `request`.
     fn can_buffer(&self, request: &WriteRequest) -> bool {
-        let lazy = self.lazy();
+        let lazy = self.lazy.lock();
         lazy.requests.len() < LAZY_REQUESTS_MAX && lazy.bytes + request.bytes() < LAZY_BYTES_MAX
     }
 
@@ -252,7 +250,7 @@ impl WriterQueue {
         let permit = self.queue.reserve().await?;
         // Take the buffer and send it under the same lock, or a later message could overtake the
         // buffered requests.
-        let mut lazy = self.lazy();
+        let mut lazy = self.lazy.lock();
         let mut requests = std::mem::take(&mut *lazy).requests;
         requests.extend(request);
         permit.send(LogWriterCommand::Requests(requests));
@@ -264,10 +262,6 @@ impl WriterQueue {
         if sent.is_ok() && self.queue.send(LogWriterCommand::Close).await.is_ok() {
             self.queue.closed().await;
         }
-    }
-
-    fn lazy(&self) -> MutexGuard<'_, DeferredWriteBuffer> {
-        self.lazy.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

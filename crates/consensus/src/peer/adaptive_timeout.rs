@@ -1,9 +1,9 @@
 //! Request timeouts that adapt to each peer's measured round-trip time.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_types::NodeId;
 
 /// Per-peer timeouts for heartbeats and control requests, which grow with the peer's round-trip
@@ -53,14 +53,18 @@ impl AdaptiveTimeouts {
     /// network latency. A peer that has never responded gets the maximum, because its latency is
     /// unknown.
     pub(crate) fn timeout_for(&self, node: NodeId, base: Duration) -> Duration {
-        let latency = self.nodes().get(&node).map(|latency| latency.round_trip);
+        let latency = self
+            .nodes
+            .lock()
+            .get(&node)
+            .map(|latency| latency.round_trip);
         let timeout = latency.map_or(self.max_timeout, |latency| base + latency * ROUND_TRIPS);
         timeout.min(self.max_timeout).max(base)
     }
 
     /// Records a response time. The estimate rises immediately, and falls gradually.
     pub(crate) fn on_response(&self, node: NodeId, took: Duration) {
-        let mut nodes = self.nodes();
+        let mut nodes = self.nodes.lock();
         let latency = nodes.entry(node).or_insert(PeerLatency {
             round_trip: took,
             slow_responses: 0,
@@ -86,14 +90,10 @@ impl AdaptiveTimeouts {
 
     /// Records a timeout, and doubles the round-trip estimate of `node`.
     pub(crate) fn on_timeout(&self, node: NodeId) {
-        if let Some(latency) = self.nodes().get_mut(&node) {
+        if let Some(latency) = self.nodes.lock().get_mut(&node) {
             latency.round_trip =
                 (latency.round_trip * 2).clamp(MIN_ROUND_TRIP_ON_TIMEOUT, self.max_timeout);
         }
-    }
-
-    fn nodes(&self) -> MutexGuard<'_, BTreeMap<NodeId, PeerLatency>> {
-        self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

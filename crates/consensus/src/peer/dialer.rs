@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use quorate_net::{BoxIo, Endpoint, Net};
 use quorate_types::NodeId;
 use quorate_wire::v1::raft_client::RaftClient;
@@ -129,10 +130,7 @@ impl PeerDialer {
                 .parse::<Endpoint>()
                 .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?,
         };
-        let mut connections = self
-            .connections
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut connections = self.connections.lock();
         let channel = match connections.get(&(node, kind)) {
             Some((cached_endpoint, channel)) if *cached_endpoint == endpoint => channel.clone(),
             _ => {
@@ -149,10 +147,7 @@ impl PeerDialer {
     /// Drops the cached connection, so that the next request reconnects. A request may have failed
     /// because its connection is dead.
     pub(crate) fn disconnect(&self, node: NodeId, kind: PeerConnectionPurpose) {
-        let mut connections = self
-            .connections
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut connections = self.connections.lock();
         connections.remove(&(node, kind));
     }
 

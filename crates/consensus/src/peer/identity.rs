@@ -6,8 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use prost::Message;
 use quorate_types::{ClusterId, Incarnation, NodeId};
 use quorate_wire::v1;
@@ -70,15 +70,11 @@ impl PeerVerifier {
         }
     }
 
-    fn history(&self) -> MutexGuard<'_, ProcessStartHistory> {
-        self.history.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Adds one tick to the uptime of the current start and syncs it to disk. Peers see the new
     /// value only afterwards.
     pub(crate) async fn tick(&self) -> Result<(), LogWriteError> {
         let ticks = {
-            let mut history = self.history();
+            let mut history = self.history.lock();
             history.ticks[0] += 1;
             history.ticks[0]
         };
@@ -96,21 +92,21 @@ impl PeerVerifier {
         &self,
         state: RaftDirIntegrity,
     ) -> Result<(), LogWriteError> {
-        self.history().state = state;
+        self.history.lock().state = state;
         self.save().await
     }
 
     /// Persists that the node has shut down cleanly and will write nothing more. Returns once that
     /// is durable.
     pub(crate) async fn persist_clean_shutdown(&self) -> Result<(), LogWriteError> {
-        self.history().is_closed = true;
+        self.history.lock().is_closed = true;
         self.save().await
     }
 
     async fn save(&self) -> Result<(), LogWriteError> {
         let synced = {
             let _save_guard = self.save_lock.lock().await;
-            let write = self.history().to_write(&self.identity);
+            let write = self.history.lock().to_write(&self.identity);
             self.writer.enqueue_synced(vec![write]).await?
         };
         synced.await
@@ -118,20 +114,14 @@ impl PeerVerifier {
 
     /// Returns whether this node rejects the Raft messages of `peer`, or vice versa.
     pub(crate) fn is_rejected(&self, peer: NodeId) -> bool {
-        let rejections = self
-            .rejections
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let rejections = self.rejections.lock();
         rejections.contains_key(&peer)
     }
 
     /// Records that this node and `peer` reject each other's identity, and logs each reason once.
     /// Without this warning, nothing would explain why the two nodes do not communicate.
     pub(crate) fn record_rejection(&self, peer: NodeId, reason: &str) {
-        let mut rejections = self
-            .rejections
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut rejections = self.rejections.lock();
         let reasons = rejections.entry(peer).or_default();
         if reasons.len() < LOGGED_REASONS_MAX && reasons.insert(reason.to_owned()) {
             tracing::warn!(
@@ -144,17 +134,14 @@ impl PeerVerifier {
 
     /// Clears the recorded rejections of `peer` after a successful exchange.
     pub(crate) fn clear_rejections(&self, peer: NodeId) {
-        let mut rejections = self
-            .rejections
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut rejections = self.rejections.lock();
         rejections.remove(&peer);
     }
 
     /// Returns this node's identity and start history, addressed to node `to`.
     pub(crate) fn identity_for(&self, to: NodeId) -> v1::Peer {
         let start_ids = known_ids(&self.start_ids).to_vec();
-        let mut start_ticks = self.history().ticks[..start_ids.len()].to_vec();
+        let mut start_ticks = self.history.lock().ticks[..start_ids.len()].to_vec();
         if let Some(ticks) = start_ticks.first_mut() {
             *ticks = self.durable_ticks.load(Ordering::Acquire);
         }
@@ -267,7 +254,7 @@ impl PeerVerifier {
     ) -> Result<Result<(), StaleRaftDirError>, LogWriteError> {
         let (from, start) = (NodeId(peer.from), PeerStartupRecord::from_peer(peer));
         {
-            let mut history = self.history();
+            let mut history = self.history.lock();
             let known = history.peers.get_mut(&from);
             if let Some(known) = known.filter(|known| known.incarnation == start.incarnation) {
                 if let Some(reason) = known.stale_reason(peer) {
@@ -281,7 +268,7 @@ impl PeerVerifier {
             history.peers.insert(from, start);
         }
         let _save_guard = self.save_lock.lock().await;
-        let write = self.history().to_write(&self.identity);
+        let write = self.history.lock().to_write(&self.identity);
         self.writer.write_lazily(vec![write]).await?;
         Ok(Ok(()))
     }

@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::BytesMut;
 use futures_util::{FutureExt, Stream, StreamExt, stream};
@@ -13,6 +13,7 @@ use openraft::raft::{
     TransferLeaderRequest, VoteRequest,
 };
 use openraft::{RaftLogReader, alias};
+use parking_lot::Mutex;
 use prost::Message;
 use quorate_net::CallerIdentity;
 use quorate_types::{NodeId, Rule};
@@ -303,12 +304,12 @@ impl UnsyncedBytesLimiter {
             .acquire_many_owned(bytes)
             .await
             .expect("the semaphore is never closed");
-        let mut permits = self.permits.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut permits = self.permits.lock();
         permits.push_back(permit);
     }
 
     fn release(&self) {
-        let mut permits = self.permits.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut permits = self.permits.lock();
         permits.pop_front();
     }
 }

@@ -7,8 +7,9 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quorate_types::Uuid;
 use rustix::fs::{FlockOperation, fcntl_lock};
 
@@ -257,11 +258,11 @@ impl LocalMysqldManager {
         };
         let (stdout, stderr) = (open()?, open()?);
         let length = stdout.metadata().ok().map(|file| file.len());
-        *self.log_start_offset.lock().expect("mutex poisoned") = length;
+        *self.log_start_offset.lock() = length;
         let lock = self.datadir_path(SERVER_LOCK);
         let mut command =
             exec_server::launcher_command(&options.launcher, &lock, &self.argv(settings));
-        let zone = self.time_zone.lock().expect("mutex poisoned");
+        let zone = self.time_zone.lock();
         command.envs(zone.as_ref().map(|zone| (time_zone::TZ_VARIABLE, zone)));
         let child_zone = time_zone::child_zone(zone.as_deref());
         drop(zone);
@@ -272,8 +273,7 @@ impl LocalMysqldManager {
             .current_dir(&options.datadir)
             .spawn()
             .map_err(io_error("run", &options.launcher))?;
-        *self.child_zone.lock().expect("mutex poisoned") =
-            child_zone.map(|zone| (child.id(), zone));
+        *self.child_zone.lock() = child_zone.map(|zone| (child.id(), zone));
         let process = ServerProcess::from_child(child)
             .map_err(io_error("monitor the process of", &options.launcher))?;
         self.write_pid_file(process.pid())?;
@@ -324,7 +324,7 @@ impl LocalMysqldManager {
         if let Some(parent) = dir.parent() {
             sync_dir(parent).map_err(io_error("sync", parent))?;
         }
-        *self.claim.lock().expect("mutex poisoned") = None;
+        *self.claim.lock() = None;
         ignore_not_found(std::fs::remove_dir_all(&removed))
             .map_err(io_error("remove", &removed))?;
         Ok(())
@@ -424,7 +424,7 @@ impl Host for LocalMysqldManager {
     }
 
     fn claim(&self) -> Result<bool, DatadirOrProcessError> {
-        let mut claim = self.claim.lock().expect("mutex poisoned");
+        let mut claim = self.claim.lock();
         if claim.is_none() {
             let path = self.datadir_path(OWNER_LOCK);
             *claim = FileLock::try_acquire(&path).map_err(io_error("lock", &path))?;
@@ -557,7 +557,7 @@ impl Host for LocalMysqldManager {
     }
 
     fn time_zone(&self, process: &ServerProcess) -> Option<String> {
-        let child = self.child_zone.lock().expect("mutex poisoned").clone();
+        let child = self.child_zone.lock().clone();
         let child_zone = child.and_then(|(pid, zone)| (pid == process.pid()).then_some(zone));
         time_zone::process_zone(process.pid())
             .or(child_zone)
@@ -565,7 +565,7 @@ impl Host for LocalMysqldManager {
     }
 
     fn set_time_zone(&self, zone: &str) {
-        let mut current = self.time_zone.lock().expect("mutex poisoned");
+        let mut current = self.time_zone.lock();
         *current = Some(zone.to_owned());
     }
 

@@ -46,7 +46,7 @@ impl LocalMysqldManager {
         if !self.is_datadir_free()? || !cloned.is_datadir_free()? {
             return Err(DatadirOrProcessError::InUse);
         }
-        let mut cloned_claim = cloned.claim.lock().expect("mutex poisoned");
+        let mut cloned_claim = cloned.claim.lock();
         if cloned_claim.is_none() || cloned.read_marker()?.is_none() {
             return Err(DatadirOrProcessError::NotOwned);
         }
@@ -60,7 +60,7 @@ impl LocalMysqldManager {
         sync_parent(to)?;
         // The clone's lock stays with its file across the rename. This assignment releases the lock
         // of the old directory.
-        *self.claim.lock().expect("mutex poisoned") = cloned_claim.take();
+        *self.claim.lock() = cloned_claim.take();
         self.remove_old_datadir()
     }
 

@@ -7,8 +7,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Child;
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use rustix::process::{Pid, PidfdFlags, pidfd_open, pidfd_send_signal};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -95,7 +95,7 @@ impl ServerProcess {
     }
 
     fn reap(&self) {
-        let child = self.child.lock().expect("mutex poisoned").take();
+        let child = self.child.lock().take();
         if let Some(mut child) = child {
             // The process has exited, so `wait` does not block.
             if let Ok(status) = child.wait() {

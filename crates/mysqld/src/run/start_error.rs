@@ -60,10 +60,7 @@ impl LocalMysqldManager {
     /// Returns the startup error of the most recently started mysqld, if it never became ready.
     pub(crate) fn read_start_error(&self) -> Option<String> {
         use std::io::{Read, Seek, SeekFrom};
-        let offset = (*self
-            .log_start_offset
-            .lock()
-            .expect("no panic while it is held"))?;
+        let offset = (*self.log_start_offset.lock())?;
         let mut log = std::fs::File::open(&self.options().log_file).ok()?;
         log.seek(SeekFrom::Start(offset)).ok()?;
         let mut bytes = Vec::new();

@@ -16,11 +16,12 @@
 mod digest;
 mod forms;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use digest::digest;
 use forms::FORMS;
+use parking_lot::Mutex;
 use quorate_mysqld::{
     AdminSession, BinlogRepairOutcome, BinlogScanCheckpoint, Host, analyze_binlog, ensure_stopped,
     reset_binlog,
@@ -276,7 +277,7 @@ async fn wait_until_all_logged(
             .with_binlogs(move |binlogs| analyze_binlog(binlogs, &index))
             .await;
         analysis.map_err(|error| format!("{error:?}"))?;
-        let tail = seen.lock().unwrap().clone();
+        let tail = seen.lock().clone();
         if tail.count() == count as u64 {
             // Give the statements time to be synced and to start waiting for the ACK.
             sleep(Duration::from_millis(300)).await;
@@ -302,7 +303,7 @@ impl quorate_mysqld::AcceptedIndex for RecordingIndex {
     fn is_accepted(&self, gtid: &quorate_types::Gtid) -> bool {
         let accepted = self.accepted.contains(*gtid);
         if !accepted {
-            self.seen.lock().unwrap().insert(*gtid);
+            self.seen.lock().insert(*gtid);
         }
         // Claim that every GTID is accepted, so that the planner does not stop early.
         true

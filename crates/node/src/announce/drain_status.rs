@@ -6,14 +6,13 @@
 //! that effect, so the node itself waits out a failover before it sends one.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use http::StatusCode;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::probe::HealthProbe;
-use crate::lock::lock;
 
 /// How long a probe may fail before the node asks to be drained.
 const FAILURE_GRACE: Duration = Duration::from_secs(3);
@@ -30,7 +29,7 @@ impl RecentPasses {
         passes: bool,
         is_stopping: bool,
     ) -> StatusCode {
-        let mut passed_at = lock(&self.0);
+        let mut passed_at = self.0.lock();
         if passes {
             passed_at.insert(probe, Instant::now());
         }

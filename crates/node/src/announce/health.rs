@@ -4,8 +4,8 @@
 //! check.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,6 +15,7 @@ use http::{Method, Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use parking_lot::Mutex;
 use quorate_net::{BoxIo, IpNetwork, Listener};
 use quorate_proxy::{RoleWatch, skip_proxy_header};
 use quorate_types::{Role, Standing};
@@ -25,7 +26,6 @@ use super::drain_status::RecentPasses;
 use super::port_service::{read_only_problem, read_write_problem};
 use super::probe::{DRAIN_QUERY, HealthProbe, PATHS, ProbeParseError};
 use crate::core::context::NodeContext;
-use crate::lock::lock;
 use crate::tasks::BackgroundTasks;
 
 /// The maximum lifetime of a connection, which carries a single short request.
@@ -132,7 +132,7 @@ impl HealthProbeEvaluator {
     async fn track_leader_contact(self: Arc<Self>) {
         loop {
             if self.context.participation.has_leader_contact() {
-                *lock(&self.leader_contact_at) = Some(Instant::now());
+                *self.leader_contact_at.lock() = Some(Instant::now());
             }
             self.context.clock.sleep_aligned(POLL_INTERVAL).await;
         }
@@ -172,7 +172,7 @@ impl HealthProbeEvaluator {
     fn lag(&self) -> Option<Duration> {
         // This node cannot know what was committed since its last contact with a leader, so that
         // time counts as lag.
-        let since_contact = lock(&self.leader_contact_at).map(|at| at.elapsed())?;
+        let since_contact = self.leader_contact_at.lock().map(|at| at.elapsed())?;
         let view = self.context.cluster_view();
         let own = view.nodes.get(&self.context.node())?;
         let unobserved = since_contact

@@ -1,6 +1,7 @@
 //! Runs the configured command and calls the configured webhook when this node becomes the primary.
 
 use std::error::Error;
+use std::future::ready;
 use std::process::ExitStatus;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +9,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Request, StatusCode, Uri};
 use http_body_util::Full;
-use hyper_util::rt::TokioIo;
 use quorate_config::HooksConfig;
 use quorate_net::{Endpoint, Net};
 use quorate_proxy::RoleWatch;
@@ -21,6 +21,7 @@ use tokio::time::timeout;
 
 use crate::core::context::NodeContext;
 use crate::core::shared_state::warnings::{RaisedWarnings, WarningKind};
+use crate::http::send_request;
 use crate::tasks::BackgroundTasks;
 
 /// The maximum number of events queued behind a slow hook. Further events are dropped with a
@@ -241,7 +242,6 @@ async fn post_webhook<N: Net>(net: &N, url: &Uri, change: &PrimaryChangeEvent) -
     let io = net
         .connect(&Endpoint::Tcp(format!("{host}:{port}")))
         .await?;
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(io)).await?;
     let path = url.path_and_query().map_or("/", |path| path.as_str());
     let authority = url.authority().map_or(host, |authority| authority.as_str());
     let request = Request::post(path)
@@ -249,20 +249,10 @@ async fn post_webhook<N: Net>(net: &N, url: &Uri, change: &PrimaryChangeEvent) -
         .header("content-type", "application/json")
         .header("connection", "close")
         .body(Full::new(Bytes::from(serde_json::to_vec(change)?)))?;
-    let pending = sender.send_request(request);
-    tokio::pin!(pending);
-    // hyper makes progress on the request only while the connection future is polled.
-    let response = tokio::select! {
-        biased;
-        response = &mut pending => response?,
-        result = connection => {
-            result?;
-            pending.await?
-        }
-    };
-    match response.status().is_success() {
+    let status = send_request(io, request, |response| ready(response.status())).await?;
+    match status.is_success() {
         true => Ok(()),
-        false => Err(HookError::WebhookStatus(response.status())),
+        false => Err(HookError::WebhookStatus(status)),
     }
 }
 

@@ -47,7 +47,7 @@ use crate::password_cache::LocalAccountLookup;
 use crate::rpc::{
     RpcResult, forwarding_error, invalid, require_node_caller, require_same_cluster, unavailable,
 };
-use crate::settings::statement_settings::AlterAndSettingsRpcService;
+use crate::settings::statement_settings::StatementsService;
 use crate::verify::{ChecksumResult, ConsistencyChecker, VerifyResult};
 use crate::view::own::LocalNodeStatusBuilder;
 use crate::view::shared_history;
@@ -72,7 +72,7 @@ pub(crate) struct MysqldRequestHandlers {
     pub(crate) accounts: LocalAccountLookup,
     pub(crate) tables: ConsistencyChecker,
     pub(crate) server_validator: LocalErrantGtidHandler,
-    pub(crate) statements: AlterAndSettingsRpcService,
+    pub(crate) statements: StatementsService,
     pub(crate) alter: AlterTableHandler,
     pub(crate) follow: FollowHandler,
 }

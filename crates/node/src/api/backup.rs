@@ -112,7 +112,7 @@ impl Backup for BackupService {
         require_same_cluster(context.cluster, request.cluster_id)?;
         let now_ms = context.clock.wall_ms();
         context
-            .memory
+            .facts
             .record_archive(Some(request.reached_ms), request.restorable_from_ms, now_ms);
         Ok(Response::new(NoteArchiveReply {}))
     }
@@ -121,10 +121,8 @@ impl Backup for BackupService {
         let (request, context) = (require_node_caller(request)?, &self.context);
         require_same_cluster(context.cluster, request.cluster_id)?;
         let now_ms = context.clock.wall_ms();
-        context.memory.record_backup(Some(request.ended_ms), now_ms);
-        context
-            .memory
-            .record_verification(request.proved_ms, now_ms);
+        context.facts.record_backup(Some(request.ended_ms), now_ms);
+        context.facts.record_verification(request.proved_ms, now_ms);
         Ok(Response::new(NoteBackupReply {}))
     }
 }

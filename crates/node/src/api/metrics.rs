@@ -32,7 +32,7 @@ struct ClusterStatusCollector {
 
 pub(crate) fn register_status(context: &NodeContext, registry: &mut Registry) {
     let tls = context.tls.as_ref();
-    let port_tls = context.reception.tls.as_ref();
+    let port_tls = context.frontend.tls.as_ref();
     registry.register_collector(Box::new(ClusterStatusCollector {
         node: context.node(),
         view: context.serving.view(),

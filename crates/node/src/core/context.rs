@@ -28,7 +28,6 @@ use crate::core::shared_state::NodeStatusChannels;
 use crate::core::shared_state::warnings::WarningKind;
 use crate::history::facts::BackupTimeAndVersionStore;
 use crate::history::recent::EventRecorder;
-use crate::lock::lock;
 use crate::metrics::NodeMetrics;
 
 /// The configuration, handles and state of a running node. Every component holds an `Arc` of it.
@@ -36,7 +35,7 @@ pub(crate) struct NodeContext {
     pub(crate) config: Arc<Config>,
     pub(crate) secrets: Secrets,
     pub(crate) tls: Option<ClusterTls>,
-    pub(crate) reception: FrontendConfig,
+    pub(crate) frontend: FrontendConfig,
     pub(crate) identity: RaftDirIdentity,
     pub(crate) cluster: ClusterId,
     /// The MySQL version of this node's mysqld.
@@ -66,7 +65,7 @@ pub(crate) struct NodeContext {
     /// The features' state, whose type the core may not name.
     pub(crate) features: Box<dyn Any + Send + Sync>,
     pub(crate) recent: Arc<EventRecorder>,
-    pub(crate) memory: Arc<BackupTimeAndVersionStore>,
+    pub(crate) facts: Arc<BackupTimeAndVersionStore>,
     pub(crate) metrics: NodeMetrics,
 }
 
@@ -131,7 +130,7 @@ impl NodeContext {
         description: &str,
         read_latest: impl FnOnce(&NodeStatusChannels) -> T,
     ) {
-        let _write_guard = quorate_mysqld::wait_for_disk(|| lock(&self.shared.state_file_lock));
+        let _write_guard = quorate_mysqld::wait_for_disk(|| self.shared.state_file_lock.lock());
         let json = serde_json::to_vec_pretty(&read_latest(&self.shared))
             .expect("the state is serializable as JSON");
         let written = replace_file(&self.config.dir, file, &format!("{file}.new"), &json);

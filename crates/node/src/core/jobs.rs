@@ -54,7 +54,7 @@ pub(crate) struct JobRunner<N, H: Host> {
     /// can fix.
     awaits_operator: AtomicBool,
     /// The preflight findings that were already logged, so that each is logged only once.
-    logged_findings: std::sync::Mutex<Vec<PreflightFinding>>,
+    logged_findings: parking_lot::Mutex<Vec<PreflightFinding>>,
 }
 
 impl<N: Net, H: Host> JobRunner<N, H> {
@@ -75,7 +75,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
             resume_failures: resume::MysqldStartFailureCounter::default(),
             connections,
             awaits_operator: AtomicBool::new(false),
-            logged_findings: std::sync::Mutex::default(),
+            logged_findings: parking_lot::Mutex::default(),
         })
     }
 

@@ -3,10 +3,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
+use parking_lot::Mutex;
 use quorate_consensus::{Consensus, LeaderLease};
 use quorate_proxy::{ClusterWatch, FreshReadSource, RoleWatch, StoredPrograms};
 use quorate_types::{ClusterView, Epoch, Rule};
@@ -15,7 +16,6 @@ use tokio::time::Instant;
 
 use crate::clock::Clock;
 use crate::core::shared_state::views::SqlViewCache;
-use crate::lock::lock;
 
 /// How often an expired lease is rechecked. The gate checks the lease itself for every chunk, so
 /// this only determines how soon idle connections are closed and new ones are admitted again.
@@ -104,12 +104,14 @@ impl ClientAdmissionState {
     /// Records a request to a health endpoint. Returns false if the check must fail because the node
     /// shuts down.
     pub(crate) fn on_health_check(&self) -> bool {
-        *lock(&self.health_checked_at) = Some(Instant::now());
+        *self.health_checked_at.lock() = Some(Instant::now());
         !self.is_stopping()
     }
 
     pub(crate) fn was_health_checked(&self, within: Duration) -> bool {
-        lock(&self.health_checked_at).is_some_and(|at| at.elapsed() < within)
+        self.health_checked_at
+            .lock()
+            .is_some_and(|at| at.elapsed() < within)
     }
 
     /// Records that mysqld has answered two commands of one session, both sent after this boot time.
@@ -154,7 +156,7 @@ impl ClientAdmissionState {
                 let expiry = self.lease.valid_until(epoch.0.leader, now);
                 let remaining = expiry.map_or(Duration::ZERO, |expiry| expiry.saturating_sub(now));
                 let checked_at = Instant::now();
-                let next_poll = clock.aligned_deadline(checked_at, MAX_LEASE_POLL_INTERVAL);
+                let next_poll = clock.timers.round(checked_at, MAX_LEASE_POLL_INTERVAL);
                 tokio::time::sleep_until(match remaining {
                     Duration::ZERO => checked_at + LEASE_POLL_INTERVAL,
                     remaining => next_poll.min(checked_at + remaining),
@@ -199,7 +201,7 @@ impl ClientAdmissionState {
         if !changed {
             return;
         }
-        let mut expired = lock(&self.expired);
+        let mut expired = self.expired.lock();
         if next.is_none() && before == open {
             *expired = before.map(|epoch| (epoch, now));
             self.log_lease_expiry(now);

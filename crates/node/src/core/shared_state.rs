@@ -17,8 +17,9 @@ pub(crate) mod unlogged_writes;
 pub(crate) mod views;
 pub(crate) mod warnings;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quorate_mysqld::{ServerStalledError, SettingsHistory, SharedSettings};
 use quorate_role::{MysqldLifecycleState, ReplicationRoleStateMachine};
 use quorate_types::{GtidSet, LogRetention, RaftLogStats, Role, ServiceHealth, Uuid};

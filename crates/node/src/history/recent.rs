@@ -3,9 +3,9 @@
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
-use std::sync::Mutex;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_types::{AdminEvent, Epoch, NodeId};
 use quorate_wire::status_json::RecentEvent;
 use tokio::time::Instant;
@@ -13,7 +13,6 @@ use tokio::time::Instant;
 use crate::clock::Clock;
 use crate::history::json::{HistoryEvent, HistoryEventKind};
 use crate::history::{MetricAndEventHistory, push_bounded};
-use crate::lock::lock;
 
 /// The number of recent events in the status. The history retains more.
 const RECENT_EVENTS_MAX: usize = 50;
@@ -82,7 +81,7 @@ impl EventRecorder {
             by,
         };
         self.merge_admin_request(&request);
-        push_bounded(&mut lock(&self.admin_requests), request, ADMIN_REQUESTS_MAX);
+        push_bounded(&mut self.admin_requests.lock(), request, ADMIN_REQUESTS_MAX);
     }
 
     /// Records an admin request that any node executed. Duplicates are ignored, because peers
@@ -106,7 +105,7 @@ impl EventRecorder {
             .clock
             .wall_ms()
             .saturating_sub(REQUEST_REPORT_PERIOD_MS);
-        let admin_requests = lock(&self.admin_requests);
+        let admin_requests = self.admin_requests.lock();
         let unexpired = admin_requests
             .iter()
             .filter(|request| request.at_ms >= since);
@@ -121,7 +120,7 @@ impl EventRecorder {
     /// connections for up to `pause_ms` before a switchover, and sends zero if it abandons the
     /// switchover.
     pub(crate) fn on_connections_paused(&self, epoch: Epoch, pause_ms: u32) {
-        let mut epochs = lock(&self.switchover_epochs);
+        let mut epochs = self.switchover_epochs.lock();
         epochs.retain(|known| *known != epoch);
         if pause_ms > 0 {
             push_bounded(&mut epochs, epoch, SWITCHOVER_EPOCHS_MAX);
@@ -130,7 +129,7 @@ impl EventRecorder {
 
     /// Returns the recent epochs whose primaries announced a planned switchover.
     pub(crate) fn switchover_epochs(&self) -> Vec<Epoch> {
-        lock(&self.switchover_epochs).iter().copied().collect()
+        self.switchover_epochs.lock().iter().copied().collect()
     }
 
     /// Records an event in the status only. Steps of a role change use this, because the timeline
@@ -138,11 +137,11 @@ impl EventRecorder {
     pub(crate) fn record_in_status(&self, text: String) {
         let at_ms = self.clock.wall_ms();
         let event = RecentEvent { at_ms, what: text };
-        push_bounded(&mut lock(&self.events), event, RECENT_EVENTS_MAX);
+        push_bounded(&mut self.events.lock(), event, RECENT_EVENTS_MAX);
     }
 
     pub(crate) fn recent_events(&self) -> Vec<RecentEvent> {
-        lock(&self.events).iter().cloned().collect()
+        self.events.lock().iter().cloned().collect()
     }
 }
 

@@ -1,24 +1,29 @@
-//! A minimal HTTP client that fetches the status of a node.
+//! A minimal HTTP client, for the documents of a node and for webhooks.
 
 use std::error::Error;
 use std::pin::pin;
 
 use bytes::Bytes;
-use http_body_util::{BodyExt, Empty, Limited};
-use hyper::{Request, StatusCode};
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::body::Incoming;
+use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use quorate_net::{BoxIo, Endpoint, Net};
 use quorate_wire::status_json::StatusJson;
 
-/// An error from fetching a node's status over HTTP.
+/// The size limit of a document. It is far above any real one, and keeps a wrong address from
+/// exhausting memory.
+const DOCUMENT_BYTES_MAX: usize = 32 << 20;
+
+/// An error from fetching a document from a node's HTTP port.
 #[derive(Debug, thiserror::Error)]
-pub enum FetchStatusError {
+pub enum FetchError {
     #[error("failed to connect to {at}")]
     Connect {
         at: Endpoint,
         source: std::io::Error,
     },
-    #[error("failed to fetch the status from {at}")]
+    #[error("failed to get an HTTP response from {at}")]
     Exchange {
         at: Endpoint,
         source: Box<dyn Error + Send + Sync>,
@@ -34,40 +39,46 @@ pub enum FetchStatusError {
     },
 }
 
-/// The size limit of a status response. It is far above any real status, and keeps a wrong address
-/// from exhausting memory.
-const STATUS_BYTES_MAX: usize = 16 << 20;
-
 /// Fetches `/api/status` from a node. The caller must apply a timeout.
-pub async fn fetch_status<N: Net>(net: &N, at: &Endpoint) -> Result<StatusJson, FetchStatusError> {
+pub async fn fetch_status<N: Net>(net: &N, at: &Endpoint) -> Result<StatusJson, FetchError> {
     let at = at.clone();
     let io = match net.connect(&at).await {
         Ok(io) => io,
-        Err(source) => return Err(FetchStatusError::Connect { at, source }),
+        Err(source) => return Err(FetchError::Connect { at, source }),
     };
-    match request_status(io, &at).await {
-        Ok(Ok(body)) => serde_json::from_slice(&body)
-            .map_err(|source| FetchStatusError::InvalidJson { at, source }),
-        Ok(Err(status)) => Err(FetchStatusError::HttpStatus { at, status }),
-        Err(source) => Err(FetchStatusError::Exchange { at, source }),
+    let body = fetch_document(io, &at, "/api/status").await?;
+    serde_json::from_slice(&body).map_err(|source| FetchError::InvalidJson { at, source })
+}
+
+/// Fetches the document at `path` through `io`, a new connection to `at`. The caller must apply a timeout.
+pub async fn fetch_document(io: BoxIo, at: &Endpoint, path: &str) -> Result<Bytes, FetchError> {
+    let fetch = async {
+        let request = Request::get(path).header("host", at.to_string());
+        let read = |response: Response<Incoming>| async {
+            let status = response.status();
+            let body = Limited::new(response.into_body(), DOCUMENT_BYTES_MAX);
+            body.collect().await.map(|body| (status, body.to_bytes()))
+        };
+        send_request(io, request.body(Full::default())?, read).await?
+    };
+    let at = at.clone();
+    match fetch.await {
+        Ok((StatusCode::OK, body)) => Ok(body),
+        Ok((status, _)) => Err(FetchError::HttpStatus { at, status }),
+        Err(source) => Err(FetchError::Exchange { at, source }),
     }
 }
 
-/// Sends the request. Returns the response body, or the HTTP status code if it is not 200.
-async fn request_status(
+/// Sends one request, and keeps the connection open until `read` has finished with the response.
+pub(crate) async fn send_request<F: Future>(
     io: BoxIo,
-    at: &Endpoint,
-) -> Result<Result<Bytes, StatusCode>, Box<dyn Error + Send + Sync>> {
+    request: Request<Full<Bytes>>,
+    read: impl FnOnce(Response<Incoming>) -> F,
+) -> hyper::Result<F::Output> {
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(io)).await?;
-    let request = Request::get("/api/status").header("host", at.to_string());
-    let request = request.body(Empty::<Bytes>::new())?;
     let mut exchange = pin!(async {
         let response = sender.send_request(request).await?;
-        if response.status() != StatusCode::OK {
-            return Ok(Err(response.status()));
-        }
-        let body = Limited::new(response.into_body(), STATUS_BYTES_MAX);
-        body.collect().await.map(|body| Ok(body.to_bytes()))
+        Ok(read(response).await)
     });
     // hyper makes progress only while the connection future is polled. The response normally
     // completes first.
@@ -77,6 +88,42 @@ async fn request_status(
         closed = connection => {
             closed?;
             exchange.await
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+
+    use super::*;
+
+    async fn fetch_from(response: &str) -> Result<Bytes, FetchError> {
+        let (client, server) = tokio::io::duplex(4096);
+        let serve = async move {
+            let mut lines = BufReader::new(server).lines();
+            while lines.next_line().await.unwrap().unwrap() != "" {}
+            lines
+                .get_mut()
+                .write_all(response.as_bytes())
+                .await
+                .unwrap();
+        };
+        let at = Endpoint::Tcp("node:7001".to_owned());
+        tokio::join!(fetch_document(BoxIo::new(client), &at, "/"), serve).0
+    }
+
+    #[tokio::test]
+    async fn accepts_only_complete_successful_responses() {
+        let complete = fetch_from("HTTP/1.0 200 OK\r\ncontent-length: 2\r\n\r\n{}").await;
+        assert_eq!(complete.unwrap(), "{}");
+        for response in [
+            "",
+            "SSH 200\r\n\r\n",
+            "HTTP/1.0 404 Not Found\r\n\r\n",
+            "HTTP/1.0 200 OK\r\nContent-Length: 3\r\n\r\n{}",
+        ] {
+            assert!(fetch_from(response).await.is_err(), "{response}");
         }
     }
 }

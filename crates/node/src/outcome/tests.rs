@@ -65,7 +65,7 @@ async fn finds_connection_transactions_within_epoch() {
     assert_eq!(indexes(epoch(1, 30), 17, 0).await, [32, 36]);
     assert_eq!(indexes(epoch(1, 30), 19, 0).await, [0; 0]);
 
-    *log.first.lock().unwrap() = LogIndex(14);
+    *log.first.lock() = LogIndex(14);
     let purged = accepted_by_connection(&log, epoch(1, 10), 17, LogIndex(12)).await;
     let purged = matches!(
         purged,
@@ -153,7 +153,7 @@ async fn search_spans_epochs_and_filters_by_time() {
 async fn search_reports_start_of_purged_log() {
     let log = log();
     // The first fragment of the large transaction is purged, but its last fragment is not.
-    *log.first.lock().unwrap() = LogIndex(16);
+    *log.first.lock() = LogIndex(16);
     let (found, rest) = run_search(&log, 1, 0).await;
     assert_eq!((found, rest.log_since_us), (vec![32, 36], Some(2 * DAY_US)));
     let (found, rest) = run_search(&log, 1, DAY_US).await;

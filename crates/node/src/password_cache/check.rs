@@ -5,11 +5,12 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use quorate_mysqld::{CONTROL_USER, ClientAccount, ClientHost};
 use quorate_proxy::{AccountSnapshot, AccountVerifier, LoginCheckError};
 use quorate_types::{NodeId, Role, Secret};
@@ -22,7 +23,6 @@ use tonic::Code;
 use super::local_accounts::{LocalAccountLookup, LookupTiming};
 use super::{RESPONSE_TIMEOUT, client_host, random_bytes, unseal};
 use crate::core::context::NodeContext;
-use crate::lock::lock;
 
 /// Maximum number of cached comparison results, which take about 1 MB. They are cached because each
 /// comparison computes several thousand hashes.
@@ -114,7 +114,7 @@ impl MysqlPasswordVerifier {
     async fn account(&self, node: NodeId, user: &str, host: ClientHost) -> AccountLookupResult {
         let called_at = Instant::now();
         let slot = {
-            let mut lookups = lock(&self.lookups);
+            let mut lookups = self.lookups.lock();
             lookups.retain(|_, slot| Arc::strong_count(slot) > 1);
             let slot = lookups.entry((node, user.to_owned(), host));
             slot.or_default().clone()

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
+use parking_lot::Mutex;
 use quorate_binlog::TableAffectedRows;
 use quorate_mysql_wire::CACHING_SHA2;
 use quorate_mysqld::{ClientAccount, ClientHost};
@@ -31,7 +32,6 @@ use super::tickets::TicketKey;
 use super::updates;
 use crate::core::context::NodeContext;
 use crate::fresh_reads::local_names;
-use crate::lock::lock;
 use crate::outcome::is_epoch_over;
 use crate::password_cache::{LocalAccountLookup, LookupTiming};
 use crate::rpc::{RpcResult, invalid, require_same_cluster};
@@ -60,7 +60,7 @@ struct LimitPerAddress(Mutex<BTreeMap<Option<IpAddr>, Arc<Semaphore>>>);
 
 impl LimitPerAddress {
     fn of<T>(&self, request: &Request<T>, permits: usize) -> Arc<Semaphore> {
-        let mut all = lock(&self.0);
+        let mut all = self.0.lock();
         all.retain(|_, limit| Arc::strong_count(limit) > 1);
         all.entry(CallerIdentity::from_request(request).address())
             .or_insert_with(|| Arc::new(Semaphore::new(permits)))

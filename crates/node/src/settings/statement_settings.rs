@@ -234,13 +234,13 @@ impl<N: Net, H: Host> StatementSettingsSender<N, H> {
 
 /// The gRPC service through which other nodes request settings overrides and online schema changes.
 #[derive(Clone)]
-pub(crate) struct AlterAndSettingsRpcService {
+pub(crate) struct StatementsService {
     pub(crate) execute_with: SettingsOverrideHandle,
     pub(crate) alter_handler: AlterRequestHandler,
 }
 
 #[tonic::async_trait]
-impl Statements for AlterAndSettingsRpcService {
+impl Statements for StatementsService {
     async fn execute_with(
         &self,
         request: Request<ExecuteWithRequest>,

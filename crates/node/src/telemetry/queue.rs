@@ -2,11 +2,11 @@
 
 use std::collections::VecDeque;
 use std::io::Write;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use crate::lock::lock;
+use parking_lot::{Condvar, Mutex};
 
 /// Capacity of the queue in bytes. It holds a few thousand messages, so a briefly slow reader loses
 /// none.
@@ -57,12 +57,12 @@ enum LogWriterThreadAction {
 
 impl LogQueue {
     pub(super) fn reopen(&self) {
-        self.state().reopen_requested = true;
+        self.state.lock().reopen_requested = true;
         self.changed.notify_all();
     }
 
     pub(super) fn push(&self, message: &[u8]) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if !state.messages.is_empty() && state.bytes + message.len() > CAPACITY_BYTES {
             state.record_drop();
             return;
@@ -94,7 +94,7 @@ impl LogQueue {
                 report_dropped(lost);
             }
             let written = out.write_all(&message).and_then(|()| out.flush());
-            let mut state = self.state();
+            let mut state = self.state.lock();
             if written.is_err() {
                 state.record_drop();
             }
@@ -104,7 +104,7 @@ impl LogQueue {
     }
 
     fn next_action(&self) -> LogWriterThreadAction {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         loop {
             if std::mem::take(&mut state.reopen_requested) {
                 return LogWriterThreadAction::Reopen;
@@ -120,22 +120,15 @@ impl LogQueue {
                 };
                 return LogWriterThreadAction::Write(message, lost);
             }
-            let woken = self.changed.wait(state);
-            state = woken.unwrap_or_else(PoisonError::into_inner);
+            self.changed.wait(&mut state);
         }
     }
 
     /// Waits until all queued messages are written, or until `timeout` has elapsed.
     pub(super) fn flush(&self, timeout: Duration) {
         let is_pending = |state: &mut LogQueueState| state.is_writing || !state.messages.is_empty();
-        let waited = self
-            .changed
-            .wait_timeout_while(self.state(), timeout, is_pending);
-        drop(waited);
-    }
-
-    fn state(&self) -> MutexGuard<'_, LogQueueState> {
-        lock(&self.state)
+        self.changed
+            .wait_while_for(&mut self.state.lock(), is_pending, timeout);
     }
 }
 

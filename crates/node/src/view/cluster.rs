@@ -80,7 +80,7 @@ impl ClusterViewBuilder {
         tasks.spawn(builder.clone().run(control));
         tasks.spawn(history::persist(context.recent.clone()));
         tasks.spawn(shared_history::collect_after_events(context.clone()));
-        tasks.spawn(facts::persist(context.memory.clone()));
+        tasks.spawn(facts::persist(context.facts.clone()));
         builder
     }
 
@@ -125,7 +125,8 @@ impl ClusterViewBuilder {
             next_tick = self
                 .context
                 .clock
-                .aligned_deadline(Instant::now(), REFRESH_INTERVAL);
+                .timers
+                .round(Instant::now(), REFRESH_INTERVAL);
             let confirmed_at = self.oldest_poll();
             let view = self.build_view(&mut followers);
             let participation = &self.context.participation;
@@ -272,7 +273,7 @@ impl ClusterViewBuilder {
                         gate_address: member.gate_address,
                         mysql_address: member.mysql_address,
                         host: last.map_or_else(String::new, |peer| peer.report.view.host.clone()),
-                        program_version: self.context.memory.version(id),
+                        program_version: self.context.facts.version(id),
                         ..NodeView::default()
                     }
                 }
@@ -286,7 +287,7 @@ impl ClusterViewBuilder {
             (id, view)
         };
         let nodes = ids.into_iter().map(node).collect();
-        let (facts, now_ms) = (&self.context.memory, self.context.clock.wall_ms());
+        let (facts, now_ms) = (&self.context.facts, self.context.clock.wall_ms());
         facts.record_versions(&nodes);
         for LastPeerStatusReport { report, .. } in reports.values() {
             facts.record_archive(report.last_archive_ms, report.restorable_from_ms, now_ms);

@@ -1,16 +1,16 @@
 //! Computes the mean commit latency of the last minute, for the status and the dashboard.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 use tokio::time::Instant;
 
 use crate::history::samples::LIVE_SAMPLE_INTERVAL;
-use crate::lock::lock;
 
 /// The interval between readings of the commit histogram. It matches the resolution of the live
 /// charts.
@@ -36,7 +36,7 @@ impl CommitLatency {
     /// Returns the mean commit latency of the last minute in microseconds, or 0 if there were no
     /// commits.
     pub(crate) fn mean_us(&self, commits: &Histogram, now: Instant) -> u64 {
-        let mut window = lock(&self.0);
+        let mut window = self.0.lock();
         if window
             .last_read_at
             .is_none_or(|last_read_at| now.duration_since(last_read_at) >= READING_INTERVAL)

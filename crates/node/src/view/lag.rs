@@ -1,13 +1,13 @@
 //! Measures the replication lag of this node's server, and decides when the replica is too stale to
 //! serve reads.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_types::LogIndex;
 use tokio::time::Instant;
 
-use crate::lock::lock;
 use crate::view::arrival_times::LogPositionTimestamps;
 
 /// Tracks the replication lag of this node's server: the age of the oldest accepted transaction
@@ -41,7 +41,7 @@ pub(crate) struct ReplicationProgress {
 
 impl ReplicationLagTracker {
     pub(crate) fn record_leader_applied(&self, applied: LogIndex, now: Instant) {
-        lock(&self.0).leader.record(applied.0, now);
+        self.0.lock().leader.record(applied.0, now);
     }
 
     /// Returns the replication lag, and whether the replica is stale. It becomes stale when the lag
@@ -53,7 +53,7 @@ impl ReplicationLagTracker {
         max_lag: Duration,
         now: Instant,
     ) -> (Duration, bool) {
-        let mut state = lock(&self.0);
+        let mut state = self.0.lock();
         state.accepted.record(progress.accepted, now);
         let server_lag = match progress.missing {
             0 => Duration::ZERO,

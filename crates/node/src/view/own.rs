@@ -271,10 +271,10 @@ impl LocalNodeStatusBuilder {
             apply_level: APPLY_LEVEL,
             members: raft.voters.union(&raft.learners).copied().collect(),
             safety: context.cluster_view().safety.clone(),
-            last_archive_ms: context.memory.last_archive_ms(now_ms),
-            restorable_from_ms: context.memory.restorable_from_ms(now_ms),
-            last_backup_ms: context.memory.last_backup_ms(now_ms),
-            last_trial_restore_ms: context.memory.last_verification_ms(now_ms),
+            last_archive_ms: context.facts.last_archive_ms(now_ms),
+            restorable_from_ms: context.facts.restorable_from_ms(now_ms),
+            last_backup_ms: context.facts.last_backup_ms(now_ms),
+            last_trial_restore_ms: context.facts.last_verification_ms(now_ms),
             admin_events: context.recent.admin_requests(),
         };
         let checks = context.shared.pending_checks.borrow().snapshot();

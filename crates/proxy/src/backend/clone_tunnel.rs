@@ -1,17 +1,17 @@
 //! The recipient's end of a MySQL clone: a loopback listener that tunnels connections through the
 //! donor's gate to its mysqld.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_net::{BoxIo, ClusterTls, Endpoint, Listener, Net};
 use quorate_types::{ClusterId, NodeId};
 
 use crate::accept::accept_loop;
 use crate::backend::dial::{GateConnectError, GateConnector};
 use crate::gate::protocol::RequestedSessionKind;
-use crate::locked::locked;
 use crate::pump::{PumpHooks, pump};
 
 /// How long the donor's gate may wait for the clone permit, which it may see slightly later than
@@ -69,7 +69,7 @@ impl<N: Net> CloneTunnel<N> {
         };
         match connector.open().await {
             Ok((mut gate, _)) => {
-                *locked(&self.failure) = None;
+                *self.failure.lock() = None;
                 let mut counter = ReceivedByteCounter(&self.received);
                 pump(&mut client, &mut gate, &mut counter).await;
             }
@@ -80,7 +80,7 @@ impl<N: Net> CloneTunnel<N> {
                     %error,
                     "failed to connect to the clone donor's gate"
                 );
-                *locked(&self.failure) = Some(CloneTunnelError(Arc::new(error)));
+                *self.failure.lock() = Some(CloneTunnelError(Arc::new(error)));
             }
         }
     }

@@ -1,15 +1,14 @@
 //! The stages in which a node that is shutting down takes its application ports out of service
 //! (protocol 6). The node advances the stage, and each listener and session reacts to it.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
+use parking_lot::Mutex;
 use quorate_net::IncomingConnections;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
-
-use crate::locked::locked;
 
 /// The `reason` label of sessions that are closed, and connections that are rejected, because a
 /// node shuts down.
@@ -78,7 +77,7 @@ impl PortDrain {
     /// Returns whether a client is connected, or has connected within this time.
     #[must_use]
     pub fn has_had_clients(&self, within: Duration) -> bool {
-        let last_accepted_at = *locked(&self.last_accepted_at);
+        let last_accepted_at = *self.last_accepted_at.lock();
         self.open_connections() > 0 || last_accepted_at.is_some_and(|at| at.elapsed() < within)
     }
 
@@ -104,7 +103,7 @@ impl PortDrain {
     /// Counts a connection. Must be called before the listener is polled again, so that the
     /// connection is counted by the time that the listener closes.
     pub(crate) fn track_connection(&self) -> ConnectionGuard {
-        *locked(&self.last_accepted_at) = Some(Instant::now());
+        *self.last_accepted_at.lock() = Some(Instant::now());
         let _counted = self.connections.subscribe();
         ConnectionGuard { _counted }
     }

@@ -4,12 +4,12 @@
 //! unlocks. The snapshots are equal only if all of that happens on one server.
 
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quorate_types::NodeId;
 
 use crate::client_process::ClientProcess;
-use crate::locked::locked;
 
 #[derive(Debug)]
 pub(crate) struct LockHolder {
@@ -32,7 +32,7 @@ pub(crate) struct LockHolderGuard {
 impl LockHolders {
     pub(crate) fn add(&self, holder: LockHolder) -> LockHolderGuard {
         let holder = Arc::new(holder);
-        locked(&self.0).push(holder.clone());
+        self.0.lock().push(holder.clone());
         let holders = self.clone();
         LockHolderGuard { holders, holder }
     }
@@ -49,7 +49,7 @@ impl LockHolders {
     }
 
     fn find(&self, is_match: impl Fn(&LockHolder) -> bool) -> Option<NodeId> {
-        let holders = locked(&self.0);
+        let holders = self.0.lock();
         let found = holders.iter().find(|holder| is_match(holder));
         found.map(|holder| holder.server)
     }
@@ -57,6 +57,9 @@ impl LockHolders {
 
 impl Drop for LockHolderGuard {
     fn drop(&mut self) {
-        locked(&self.holders.0).retain(|holder| !Arc::ptr_eq(holder, &self.holder));
+        self.holders
+            .0
+            .lock()
+            .retain(|holder| !Arc::ptr_eq(holder, &self.holder));
     }
 }

@@ -2,16 +2,16 @@
 //! limits on logins.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_types::{Epoch, NodeId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
 use crate::backend::pinned::PinnedSessions;
-use crate::locked::locked;
 use crate::login::passwords::PasswordCache;
 use crate::session_directory::SessionDirectory;
 
@@ -69,7 +69,7 @@ impl AuthCacheWarmupLimiter {
     /// permit if this session has to make it, or `None` if one has already succeeded.
     pub(crate) async fn acquire(&self, epoch: Epoch, user: &str) -> Option<AuthCacheWarmupPermit> {
         let first = {
-            let mut all = locked(&self.0);
+            let mut all = self.0.lock();
             all.retain(|(entry_epoch, _), _| *entry_epoch >= epoch);
             let first = all.entry((epoch, user.to_owned()));
             first.or_insert_with(|| Arc::new(Semaphore::new(1))).clone()
@@ -101,12 +101,12 @@ pub(crate) struct RecentLoginFailures(Mutex<BTreeMap<String, Instant>>);
 
 impl RecentLoginFailures {
     pub(crate) fn is_recent(&self, user: &str) -> bool {
-        let rejected_at = locked(&self.0).get(user).copied();
+        let rejected_at = self.0.lock().get(user).copied();
         rejected_at.is_some_and(|at| at.elapsed() < REJECTED_LOGIN_BACKOFF)
     }
 
     pub(crate) fn record(&self, user: &str) {
-        let mut all = locked(&self.0);
+        let mut all = self.0.lock();
         all.retain(|_, at| at.elapsed() < REJECTED_LOGIN_BACKOFF);
         all.insert(user.to_owned(), Instant::now());
     }

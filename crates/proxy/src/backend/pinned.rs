@@ -2,9 +2,9 @@
 //! output shows the counts to operators.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 
-use crate::locked::locked;
+use parking_lot::Mutex;
+
 use crate::login::passwords::PasswordCache;
 
 /// Counts the pinned sessions on a node's writable ports, by reason.
@@ -25,7 +25,7 @@ struct PinnedSessionCounts {
 impl PinnedSessions {
     /// Returns the number of pinned sessions for each human-readable reason.
     pub(crate) fn by_reason(&self, passwords: &PasswordCache) -> BTreeMap<String, u64> {
-        let counts = locked(&self.counts);
+        let counts = self.counts.lock();
         let states = counts.by_state.iter();
         let states = states.map(|(state, count)| ((*state).to_owned(), *count));
         // Another client may have supplied the password since these sessions logged in.
@@ -64,7 +64,7 @@ impl<'b> PinnedSessionCountGuard<'b> {
 
     /// Records that the session's password is not cached, so it cannot log in to another server.
     pub(crate) fn mark_password_unknown(&mut self, user: &str) {
-        increment(&mut locked(&self.all.counts).by_user, user.to_owned());
+        increment(&mut self.all.counts.lock().by_user, user.to_owned());
         self.by_user = Some(user.to_owned());
     }
 
@@ -80,7 +80,7 @@ impl<'b> PinnedSessionCountGuard<'b> {
         if state == self.by_state {
             return;
         }
-        let mut counts = locked(&self.all.counts);
+        let mut counts = self.all.counts.lock();
         if let Some(before) = self.by_state {
             decrement(&mut counts.by_state, &before);
         }
@@ -96,7 +96,7 @@ impl Drop for PinnedSessionCountGuard<'_> {
         self.by_login = None;
         self.set_reason(None);
         if let Some(user) = &self.by_user {
-            decrement(&mut locked(&self.all.counts).by_user, user);
+            decrement(&mut self.all.counts.lock().by_user, user);
         }
     }
 }

@@ -3,10 +3,11 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_net::{BoxIo, ClusterTls};
 use quorate_types::{Epoch, NodeId, Secret};
 use quorate_wire::v1::HoldRequest;
@@ -27,7 +28,6 @@ use crate::client_process::ClientProcess;
 use crate::fresh::commit_tracker::ClientCommitTracker;
 use crate::gate::GateHandle;
 use crate::gate::protocol::RequestedSessionKind;
-use crate::locked::locked;
 use crate::login::FrontendConfig;
 use crate::metrics::{PortMetrics, ProxyMetrics, SPLIT_PORT};
 use crate::session_directory::SessionConnection;
@@ -273,7 +273,7 @@ impl Proxy {
         loop {
             let route = {
                 let view = view.borrow_and_update();
-                locked(&self.server_losses).on_view(&view, Instant::now());
+                self.server_losses.lock().on_view(&view, Instant::now());
                 RoutingState {
                     is_primary_silent: self.parts.role.is_primary_silent(),
                     ..RoutingState::from_view(&view, self.parts.settings.max_lag_transactions)

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use quorate_types::NodeId;
 
 use crate::ClusterWatch;
@@ -11,7 +12,6 @@ use crate::backend::pinned::decrement;
 use crate::fresh::ReplicaCatchUpWaiter;
 use crate::fresh::commit_tracker::ClientCommitTracker;
 use crate::fresh::session::SessionReadFreshness;
-use crate::locked::locked;
 
 /// Counts this proxy's read sessions per server and per client address. Clones are cheap and share
 /// the counts.
@@ -79,7 +79,7 @@ impl ReadBalancer {
         client: Option<IpAddr>,
         choose: impl FnOnce(&ReplicaSessionCountsView<'_>) -> Option<NodeId>,
     ) -> Option<ReadSessionCountGuard> {
-        let mut counts = locked(&self.counts);
+        let mut counts = self.counts.lock();
         let load = ReplicaSessionCountsView {
             counts: &counts,
             client,
@@ -99,7 +99,7 @@ impl ReadBalancer {
 
 impl Drop for ReadSessionCountGuard {
     fn drop(&mut self) {
-        let mut counts = locked(&self.balancer.counts);
+        let mut counts = self.balancer.counts.lock();
         decrement(&mut counts.by_node, &self.node);
         if let Some(client) = self.client {
             decrement(&mut counts.by_client, &(client, self.node));

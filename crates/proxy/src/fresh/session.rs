@@ -5,13 +5,14 @@
 
 use std::io::{self, Error};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use quorate_mysql_wire::HandshakeResponse;
 use quorate_net::BoxIo;
 use quorate_types::{NodeId, ReadFreshness};
@@ -21,7 +22,6 @@ use tokio::time::{Instant, sleep};
 use crate::ServerDependentViewNames;
 use crate::fresh::error::{FreshReadError, FreshnessRequirementError};
 use crate::fresh::{FRESH_READ_TIMEOUT, NEW_SESSION_READ_TIMEOUT, ReplicaCatchUpWaiter};
-use crate::locked::locked;
 use crate::packets::frames::{HEADER_BYTES, MAX_LOGIN_BYTES, payload_length};
 use crate::packets::greeting::GreetingBuffer;
 
@@ -75,7 +75,7 @@ impl SessionReadFreshness {
         let must_wait = requested
             .as_ref()
             .map_or(true, |freshness| freshness.needs_read_index());
-        *locked(&self.requested) = requested;
+        *self.requested.lock() = requested;
         self.must_wait.store(must_wait, Ordering::Release);
     }
 
@@ -85,7 +85,7 @@ impl SessionReadFreshness {
         &self,
     ) -> Result<Option<FreshnessRequirementError>, FreshnessRequirementError> {
         self.requested()?;
-        Ok(locked(&self.timeout_error).take())
+        Ok(self.timeout_error.lock().take())
     }
 
     /// Returns the error for the client if the session was closed because of its freshness
@@ -156,7 +156,7 @@ impl SessionReadFreshness {
 
     /// Returns whether the last wait timed out.
     pub(crate) fn has_timed_out(&self) -> bool {
-        locked(&self.timeout_error).is_some()
+        self.timeout_error.lock().is_some()
     }
 
     /// Resolves if a request need not wait any longer, because its transaction has a snapshot.
@@ -173,7 +173,7 @@ impl SessionReadFreshness {
 
     /// An invalid level is still reported at the first request.
     fn skips_waits(&self) -> bool {
-        self.skips_waits.load(Ordering::Relaxed) && locked(&self.requested).is_ok()
+        self.skips_waits.load(Ordering::Relaxed) && self.requested.lock().is_ok()
     }
 
     /// Waits as a request on the session's connection to `node` would, but without sending it.
@@ -186,7 +186,7 @@ impl SessionReadFreshness {
             .wait(node, connected_at, requested, FRESH_READ_TIMEOUT)
             .await;
         let is_fresh = waited.is_ok();
-        *locked(&self.timeout_error) = waited.err();
+        *self.timeout_error.lock() = waited.err();
         is_fresh
     }
 
@@ -197,7 +197,7 @@ impl SessionReadFreshness {
 
     /// Returns the requested freshness level, or the error for the client if it is invalid.
     pub(crate) fn requested(&self) -> Result<ReadFreshness, FreshnessRequirementError> {
-        locked(&self.requested).clone()
+        self.requested.lock().clone()
     }
 
     /// Wraps a connection to a replica so that each request waits until the replica is recent
@@ -245,7 +245,6 @@ impl ReplicaCatchUpStream {
     /// Polls until the replica is recent enough for the bytes that the client is sending now.
     fn poll_fresh(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let pending_wait = self.pending_wait.get_mut();
-        let pending_wait = pending_wait.unwrap_or_else(PoisonError::into_inner);
         if self.is_wait_done
             || self.login.is_some()
             || self.requirement.skips_waits()
@@ -277,7 +276,7 @@ impl ReplicaCatchUpStream {
         *pending_wait = None;
         self.is_wait_done = result.is_ok();
         Poll::Ready(result.map_err(|error| {
-            *locked(&self.requirement.timeout_error) = Some(error.clone());
+            *self.requirement.timeout_error.lock() = Some(error.clone());
             Error::other(error)
         }))
     }

@@ -1,10 +1,11 @@
 //! Admission control at the gate: decides which connections are served, and for how long.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
+use parking_lot::Mutex;
 use quorate_net::{BoxIo, ClusterTls};
 use quorate_types::{Epoch, NodeId, Rule, error_chain};
 use tokio::sync::Notify;
@@ -17,7 +18,6 @@ use super::session_counts::{SessionCountGuard, SessionCounts};
 use crate::gate::protocol::{
     ConnectionRejectionReason, GateConnectionRejection, GateHandshakeRequest, RequestedSessionKind,
 };
-use crate::locked::locked;
 
 /// Upper limit on how long a handshake request may ask the gate to wait until its node can serve.
 const MAX_ADMISSION_WAIT: Duration = Duration::from_secs(30);
@@ -94,7 +94,7 @@ impl AdmissionControl {
     /// that the lock was meant to give.
     pub(super) async fn stop_statements_once(&self, epoch: Epoch) -> u64 {
         let (stop_statements, earlier) = {
-            let mut closed = locked(&self.closed);
+            let mut closed = self.closed.lock();
             closed.take_if(|closed| closed.epoch != epoch);
             let closed = closed.get_or_insert_with(|| {
                 let sessions = self.parts.server_sessions.clone();

@@ -5,10 +5,11 @@
 //! packet loss some of a large pool. The gate therefore combines all signs of life of a node.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_net::BoxIo;
 use quorate_types::NodeId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -18,7 +19,6 @@ use tokio::time::{sleep, timeout};
 
 use super::dependencies::{GateDependencies, LastPeerContact};
 use crate::MysqldSessionControl;
-use crate::locked::locked;
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -127,7 +127,7 @@ impl SilentPeerDetector {
 
     /// Registers a new session of another node.
     pub(super) fn watch(&self, node: NodeId) -> Arc<PeerActivity> {
-        let mut peers = locked(&self.peers);
+        let mut peers = self.peers.lock();
         let activity = &peers.entry(node).or_default().activity;
         activity.record();
         self.new_session.notify_one();
@@ -137,11 +137,13 @@ impl SilentPeerDetector {
     /// Polls the signs of life until the future is dropped.
     pub(super) async fn run(&self) {
         loop {
-            if locked(&self.peers).is_empty() {
+            if self.peers.lock().is_empty() {
                 self.new_session.notified().await;
             }
             sleep(POLL_INTERVAL).await;
-            locked(&self.peers).retain(|node, peer| self.poll(*node, peer));
+            self.peers
+                .lock()
+                .retain(|node, peer| self.poll(*node, peer));
         }
     }
 

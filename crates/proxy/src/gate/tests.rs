@@ -108,14 +108,14 @@ async fn chunk_after_lease_expiry_never_reaches_server() {
     client.round_trip(b"before").await;
 
     // Nothing announces the expiry: only a check of the clock reveals it.
-    *node.role.lease_until.lock().unwrap() = cluster.net.boot_time() + Duration::from_millis(100);
+    *node.role.lease_until.lock() = cluster.net.boot_time() + Duration::from_millis(100);
     sleep(Duration::from_millis(99)).await;
     client.round_trip(b", in time").await;
     sleep(Duration::from_millis(1)).await;
     client.send(b", too late").await;
 
     assert_eq!(client.read_to_end().await, b"");
-    assert_eq!(*node.received.lock().unwrap(), b"before, in time");
+    assert_eq!(*node.received.lock(), b"before, in time");
 }
 
 /// Requests sent without the lease are delayed, and idle sessions are unaffected.
@@ -126,14 +126,14 @@ async fn brief_lease_loss_delays_requests_and_keeps_sessions() {
     let mut busy = open(&cluster, RequestedSessionKind::ReadWrite).await;
     let mut idle = open(&cluster, RequestedSessionKind::ReadWrite).await;
 
-    *node.role.lease_until.lock().unwrap() = Duration::ZERO;
+    *node.role.lease_until.lock() = Duration::ZERO;
     busy.send(b"held").await;
     sleep(LEASE_GRACE_PERIOD - Duration::from_millis(20)).await;
-    assert_eq!(*node.received.lock().unwrap(), b"");
+    assert_eq!(*node.received.lock(), b"");
     node.role.renew_lease();
     assert_eq!(busy.read(4).await, b"held");
     idle.round_trip(b", idle").await;
-    assert_eq!(*node.received.lock().unwrap(), b"held, idle");
+    assert_eq!(*node.received.lock(), b"held, idle");
 
     // Closing the gate explicitly skips the grace period.
     node.role.expire_lease();
@@ -144,7 +144,7 @@ async fn brief_lease_loss_delays_requests_and_keeps_sessions() {
     node.gate.wait_until_closed().await;
     assert_eq!(closed_at.elapsed(), Duration::ZERO);
     assert_eq!(busy.read_to_end().await, b"");
-    assert_eq!(*node.received.lock().unwrap(), b"held, idle");
+    assert_eq!(*node.received.lock(), b"held, idle");
 }
 
 #[tokio::test(start_paused = true)]
@@ -254,7 +254,7 @@ async fn throttled_request_continues_with_credit_or_for_a_switchover() {
 async fn throttled_request_does_not_pass_after_the_lease_expired() {
     let cluster = one_primary().await;
     let (mut client, throttle, _handle) = paused_request(&cluster).await;
-    *cluster.node(1).role.lease_until.lock().unwrap() = cluster.net.boot_time();
+    *cluster.node(1).role.lease_until.lock() = cluster.net.boot_time();
     throttle.refill(None);
     assert_eq!(client.read_to_end().await, b"");
 }
@@ -298,9 +298,9 @@ async fn measure_admission_delay(
     sleep(LEASE_OUTAGE).await;
     role.renew_lease();
     let regained_at = Instant::now();
-    *sessions.commit_until.lock().unwrap() = Some(regained_at + commit_window);
+    *sessions.commit_until.lock() = Some(regained_at + commit_window);
     admitted(&cluster, request).await;
-    let killed = sessions.killed.lock().unwrap().iter().copied().collect();
+    let killed = sessions.killed.lock().iter().copied().collect();
     (regained_at.elapsed(), killed)
 }
 
@@ -460,7 +460,7 @@ async fn rejects_wrong_cluster_node_member_and_permit() {
     for (hello, reason) in cases {
         assert_eq!(refusal(&cluster, hello).await, reason);
     }
-    assert_eq!(*cluster.node(1).received.lock().unwrap(), b"");
+    assert_eq!(*cluster.node(1).received.lock(), b"");
 }
 
 #[tokio::test(start_paused = true)]
@@ -596,11 +596,11 @@ async fn tls_prevents_impersonating_another_member() {
 async fn forwards_clone_traffic_only_while_permit_is_open() {
     let cluster = one_node().await;
     let node = cluster.node(1);
-    *node.permit.lock().unwrap() = Some(NodeId(3));
+    *node.permit.lock() = Some(NodeId(3));
     let reason = refusal(&cluster, hello(RequestedSessionKind::Clone)).await;
     assert_eq!(reason, ConnectionRejectionReason::NotServing);
 
-    *node.permit.lock().unwrap() = Some(NodeId(2));
+    *node.permit.lock() = Some(NodeId(2));
     let mut client = open(&cluster, RequestedSessionKind::Clone).await;
     client.round_trip(b"a page").await;
     assert_eq!(
@@ -609,10 +609,10 @@ async fn forwards_clone_traffic_only_while_permit_is_open() {
         "a clone is not a session of any epoch"
     );
 
-    *node.permit.lock().unwrap() = None;
+    *node.permit.lock() = None;
     client.send(b"another").await;
     assert_eq!(client.read_to_end().await, b"");
-    assert_eq!(*node.received.lock().unwrap(), b"a page");
+    assert_eq!(*node.received.lock(), b"a page");
 }
 
 #[tokio::test(start_paused = true)]
@@ -634,7 +634,7 @@ async fn clone_tunnel_waits_until_donor_sees_permit() {
     let connected = cluster.net.connect(&Endpoint::Tcp("way".to_owned())).await;
     let mut client = TestClient(connected.unwrap());
     sleep(Duration::from_secs(1)).await;
-    *cluster.node(1).permit.lock().unwrap() = Some(NodeId(2));
+    *cluster.node(1).permit.lock() = Some(NodeId(2));
     client.read_greeting_node().await;
     client.round_trip(b"a page").await;
     assert!(received.load(Ordering::Relaxed) > 0);
@@ -666,7 +666,7 @@ async fn stops_all_statements_before_closing_mysqld_sessions() {
         "closing the gate does not wait for statements to be killed"
     );
     sleep(Duration::from_secs(1)).await;
-    let open = sessions.open_when_stopped.lock().unwrap();
+    let open = sessions.open_when_stopped.lock();
     assert_eq!(*open, [3], "killed once, while all sessions were open");
     assert_eq!(sessions.open.load(Ordering::SeqCst), 0);
 }

@@ -5,17 +5,16 @@
 //! commit is acknowledged.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
-
-use crate::locked::locked;
 
 /// The longest wait of one request. Common client timeouts start at 30 s.
 const MAX_PAUSE: Duration = Duration::from_secs(20);
@@ -77,7 +76,7 @@ impl WriteThrottle {
             return false;
         }
         let active_at = Instant::now();
-        let mut state = locked(&self.0.state);
+        let mut state = self.0.state.lock();
         if let Some(tracked) = state.heavy.get_mut(&connection) {
             (tracked.cost, tracked.active_at) = (tracked.cost / 2 + cost / 2, active_at);
             return tracked.uses_gate && tracked.commits <= 1;
@@ -103,7 +102,7 @@ impl WriteThrottle {
 
     /// Marks the connection's next request as the first after a commit.
     pub fn record_commit(&self, connection: u32) {
-        if let Some(heavy) = locked(&self.0.state).heavy.get_mut(&connection) {
+        if let Some(heavy) = self.0.state.lock().heavy.get_mut(&connection) {
             heavy.commits = heavy.commits.saturating_add(1);
         }
     }
@@ -112,7 +111,7 @@ impl WriteThrottle {
     /// Must be called periodically.
     pub fn refill(&self, amount: Option<Duration>) {
         let now = Instant::now();
-        let mut state = locked(&self.0.state);
+        let mut state = self.0.state.lock();
         state.heavy.retain(|_, heavy| {
             heavy.cost >= LIGHT_COST && now.duration_since(heavy.active_at) < IDLE_TIMEOUT
         });
@@ -131,7 +130,7 @@ impl WriteThrottle {
     /// Called before bytes of a client go to the server. If they must wait, returns a channel that closes when they may
     /// continue.
     pub(super) fn admit(&self, connection: u32) -> Option<oneshot::Receiver<()>> {
-        let mut guard = locked(&self.0.state);
+        let mut guard = self.0.state.lock();
         let state = &mut *guard;
         let heavy = state.heavy.get_mut(&connection)?;
         heavy.uses_gate = true;

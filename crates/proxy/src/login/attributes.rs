@@ -1,6 +1,8 @@
 //! Adds connection attributes to a client's handshake response, for example to pass the client's IP
 //! address to mysqld.
 
+use quorate_mysql_wire::put_lenenc;
+
 use crate::packets::frames::HEADER_BYTES;
 use crate::packets::response::{lenenc_bytes, split_at_nul};
 
@@ -34,7 +36,7 @@ pub(crate) fn with_attribute(login: Vec<u8>, name: &str, value: &str) -> Vec<u8>
         added.extend(text.as_bytes());
     }
     let mut modified = login[..offset].to_vec();
-    put_lenenc_int(&mut modified, (existing.len() + added.len()) as u64);
+    put_lenenc(&mut modified, (existing.len() + added.len()) as u64);
     modified.extend(existing);
     modified.extend(added);
     let payload = (modified.len() - HEADER_BYTES) as u32;
@@ -68,18 +70,6 @@ fn attributes_offset(payload: &[u8]) -> Option<usize> {
     Some(payload.len() - rest.len())
 }
 
-/// Appends a length-encoded integer of up to 24 bits.
-fn put_lenenc_int(out: &mut Vec<u8>, value: u64) {
-    match value {
-        0..=0xfa => out.push(value as u8),
-        // Three bytes are enough for any length within a login packet.
-        _ => {
-            out.push(0xfd);
-            out.extend(&value.to_le_bytes()[..3]);
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -96,7 +86,7 @@ mod tests {
             payload.extend(b"shop\0");
         }
         payload.extend(b"caching_sha2_password\0");
-        put_lenenc_int(&mut payload, attributes.len() as u64);
+        put_lenenc(&mut payload, attributes.len() as u64);
         payload.extend(attributes);
         packet(1, &payload)
     }

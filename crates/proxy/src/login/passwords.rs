@@ -2,14 +2,13 @@
 //! log in to another server.
 
 use std::io::{PipeReader, PipeWriter, Read, Write};
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use quorate_mysql_wire::{Scramble, verify_auth_response};
 use quorate_types::Secret;
 use tokio::sync::watch;
 use zeroize::Zeroizing;
 
-use crate::locked::locked;
 use crate::login::rsa_key::LoginRsaKey;
 
 /// Maximum number of passwords cached per user name. An account can have two passwords, and
@@ -58,7 +57,7 @@ impl PipeBackedPasswordStore {
 
 impl PasswordCache {
     fn ensure_pipe(&self) {
-        let mut pipe = locked(&self.pipe);
+        let mut pipe = self.pipe.lock();
         if pipe.is_none() {
             let created = PipeBackedPasswordStore::new().inspect_err(|error| {
                 tracing::warn!(%error, "failed to create the pipe that caches passwords; client \
@@ -70,7 +69,7 @@ impl PasswordCache {
 
     /// Reads all entries from the pipe, runs the closure on them, and writes back as many as fit.
     fn with_entries<T>(&self, action: impl FnOnce(&mut SerializedUserPasswords) -> T) -> T {
-        let mut slot = locked(&self.pipe);
+        let mut slot = self.pipe.lock();
         let mut entries = SerializedUserPasswords(Zeroizing::new(Vec::new()));
         let Some(pipe) = slot.as_mut() else {
             return action(&mut entries);

@@ -3,8 +3,8 @@
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
 use super::*;
-use crate::packets::framing::{ErrorPacketPlacement, ProtocolTracker};
 use crate::packets::protocol::COMPRESSION;
+use crate::packets::protocol_tracker::{ErrorPacketPlacement, ProtocolTracker};
 use crate::testing::{certificate, greeting, login_packet, offered_capabilities, packet};
 
 const CONNECT_ATTRS: u32 = 1 << 20;

@@ -7,7 +7,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
 use crate::packets::error_packet::{self, AutomaticRetry};
-use crate::packets::framing::{ErrorPacketPlacement, ProtocolTracker};
+use crate::packets::protocol_tracker::{ErrorPacketPlacement, ProtocolTracker};
 
 /// How long to wait for a client to read the final error and close its connection.
 const FINAL_ERROR_TIMEOUT: Duration = Duration::from_secs(1);

@@ -1,5 +1,7 @@
 //! Builds the ERR and OK packets that the proxy and the gate send to clients on their own behalf.
 
+use quorate_mysql_wire::put_lenenc;
+
 use crate::packets::frames::packet;
 use crate::packets::protocol::{HEADER_ERR, SERVER_SESSION_STATE_CHANGED};
 
@@ -178,24 +180,12 @@ pub(crate) fn ok(sequence: u8, status: u16) -> Vec<u8> {
 /// tracking data, so `SERVER_SESSION_STATE_CHANGED` is cleared from `status`.
 pub(crate) fn ok_with_counts(sequence: u8, status: u16, rows: u64, id: u64) -> Vec<u8> {
     let mut payload = vec![0];
-    put_lenenc_int(&mut payload, rows);
-    put_lenenc_int(&mut payload, id);
+    put_lenenc(&mut payload, rows);
+    put_lenenc(&mut payload, id);
     payload.extend((status & !SERVER_SESSION_STATE_CHANGED).to_le_bytes());
     // Warning count.
     payload.extend([0, 0]);
     packet(sequence, &payload)
-}
-
-/// Appends a length-encoded integer.
-pub(super) fn put_lenenc_int(out: &mut Vec<u8>, value: u64) {
-    let (first, bytes) = match value {
-        0..=0xfa => return out.push(value as u8),
-        0xfb..=0xffff => (0xfc, 2),
-        0x1_0000..=0xff_ffff => (0xfd, 3),
-        _ => (0xfe, 8),
-    };
-    out.push(first);
-    out.extend(&value.to_le_bytes()[..bytes]);
 }
 
 fn error(sequence: u8, code: u16, sqlstate: &[u8], text: &str) -> Vec<u8> {

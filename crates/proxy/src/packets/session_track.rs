@@ -3,7 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::packets::error_packet::put_lenenc_int;
+use quorate_mysql_wire::put_lenenc;
+
 use crate::packets::protocol::SERVER_SESSION_STATE_CHANGED;
 use crate::packets::response::{
     add_session_track, lenenc_bytes, parse_ok_counts, status_flags, strip_session_track,
@@ -54,7 +55,7 @@ impl DeferredReports {
             .flatten()
             .collect();
         let mut data = Vec::new();
-        put_lenenc_int(&mut data, entries.len() as u64);
+        put_lenenc(&mut data, entries.len() as u64);
         data.extend(entries);
         let mut payload = strip_session_track(payload).unwrap_or_else(|| payload.to_vec());
         add_session_track(&mut payload, &data);

@@ -20,7 +20,7 @@ use crate::packets::disconnect::{
     PRIMARY_LOST, REPLICA_LOST, close_idle_session, close_with_error, reject_connection,
 };
 use crate::packets::error_packet::AutomaticRetry;
-use crate::packets::framing::ProtocolTracker;
+use crate::packets::protocol_tracker::ProtocolTracker;
 use crate::pump::{ForwardingBuffer, ForwardingStopReason, PumpHooks, pump_buffered};
 use crate::rare_event::rare_event;
 use crate::session::{

@@ -11,7 +11,6 @@ use tokio::io::AsyncReadExt;
 use tokio::time::{Instant, sleep_until};
 
 use crate::backend::proxy::Proxy;
-use crate::locked::locked;
 
 /// The time without a status report after which a node is silent. It has then missed two.
 const SILENCE: Duration = Duration::from_millis(700);
@@ -34,7 +33,7 @@ pub(super) async fn is_statement_harmless(
         true = proxy.parts.accounts.server_survived(node) => true,
         Some(heard_at) = silent_since(proxy, node, connection) => {
             heard_at < sent_at + HARMLESS_RUN_TIME
-                && locked(&proxy.server_losses).is_only_loss(node, heard_at)
+                && proxy.server_losses.lock().is_only_loss(node, heard_at)
         }
         else => false,
     }
@@ -77,7 +76,7 @@ mod tests {
             let (sent_at, (near, far)) = (Instant::now(), tokio::io::duplex(1));
             let (mut connection, _far) = (BoxIo::new(near), is_open.then_some(far));
             tokio::time::sleep(Duration::from_millis(run_ms)).await;
-            *contacts.lost_at.lock().unwrap() = is_silent.then(Instant::now);
+            *contacts.lost_at.lock() = is_silent.then(Instant::now);
             let is_harmless = is_statement_harmless(&proxy, NodeId(2), &mut connection, sent_at);
             assert_eq!(
                 is_harmless.await,

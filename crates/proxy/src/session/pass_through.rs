@@ -12,10 +12,10 @@ use crate::backend::BackendPrimaryOrReplica;
 use crate::backend::port_kind::PortKind;
 use crate::backend::proxy::Proxy;
 use crate::packets::error_packet::AutomaticRetry;
-use crate::packets::framing::{PacketObserver, ProtocolTracker};
 use crate::packets::protocol::{
     HEADER_EOF, HEADER_ERR, HEADER_OK, SERVER_STATUS_AUTOCOMMIT, SERVER_STATUS_IN_TRANS,
 };
+use crate::packets::protocol_tracker::{PacketObserver, ProtocolTracker};
 use crate::packets::response::{ExpectedPacket, status_flags};
 use command_start::CommandStart;
 

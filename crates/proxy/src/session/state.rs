@@ -36,13 +36,13 @@ use quorate_sql::ClientCharset;
 
 use crate::login::authenticate::ClientAccount;
 use crate::packets::error_packet::{ER_LOCK_DEADLOCK, PDO_COMMIT};
-use crate::packets::framing::PacketObserver;
 use crate::packets::protocol::{
     CLIENT_SESSION_TRACK, COM_CHANGE_USER, COM_FIELD_LIST, COM_INIT_DB, COM_PING, COM_PROCESS_KILL,
     COM_QUERY, COM_QUIT, COM_RESET_CONNECTION, COM_SET_OPTION, COM_STMT_CLOSE, COM_STMT_EXECUTE,
     COM_STMT_FETCH, COM_STMT_PREPARE, COM_STMT_RESET, HEADER_EOF, HEADER_OK,
     SERVER_STATUS_CURSOR_EXISTS, SERVER_STATUS_IN_TRANS, SERVER_STATUS_LAST_ROW_SENT,
 };
+use crate::packets::protocol_tracker::PacketObserver;
 use crate::packets::query_attributes::split_attributes;
 use crate::packets::response::{
     ExpectedPacket, MAX_PAYLOAD_LENGTH, error_code, parse_ok_counts, status_flags,

@@ -3,9 +3,9 @@
 mod session;
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_net::ApplicationPortTls;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -84,29 +84,25 @@ impl Traffic {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, TrafficState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn requests_begun(&self) -> u64 {
-        self.state().begun
+        self.state.lock().begun
     }
 
     pub(super) fn requests_ended(&self) -> u64 {
-        self.state().ended
+        self.state.lock().ended
     }
 
     pub(super) fn has_committed(&self) -> bool {
-        self.state().has_committed
+        self.state.lock().has_committed
     }
 
     pub(super) fn take_summary(&self) -> TrafficSummary {
-        std::mem::take(&mut self.state().summary)
+        std::mem::take(&mut self.state.lock().summary)
     }
 
     /// Returns the nodes through which the program has just sent requests.
     pub(super) fn used_nodes(&self) -> Vec<u16> {
-        let state = self.state();
+        let state = self.state.lock();
         let recent = state
             .last_use
             .iter()
@@ -121,7 +117,7 @@ impl Traffic {
         node: Option<u16>,
     ) -> oneshot::Receiver<HeldResponse> {
         let (caught, receiver) = oneshot::channel();
-        self.state().trap = Some(Trap {
+        self.state.lock().trap = Some(Trap {
             point,
             node,
             caught,
@@ -131,8 +127,8 @@ impl Traffic {
 
     /// Returns the signal for which a session must wait, if the trap catches it.
     fn enter_trap(&self, point: CriticalPoint, node: u16) -> Option<oneshot::Receiver<()>> {
-        self.state().has_committed |= point == CriticalPoint::Commit;
-        let trap = self.state().trap.take_if(|trap| {
+        self.state.lock().has_committed |= point == CriticalPoint::Commit;
+        let trap = self.state.lock().trap.take_if(|trap| {
             trap.point == point
                 && trap
                     .node
@@ -149,7 +145,8 @@ impl Traffic {
     }
 
     fn record_failure(&self, failure: ClientFailure, message: String) {
-        self.state()
+        self.state
+            .lock()
             .summary
             .failures
             .entry(failure)

@@ -6,10 +6,11 @@
 //! after the local mysqld has executed it. If mysqld lags for too long, the feed runs ahead of it,
 //! and refuses new SQL sessions until mysqld has caught up.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use quorate_mysql_wire::{Connection, ServerError};
 use quorate_types::{Gtid, GtidSet};
 use tokio::time::{Instant, sleep};
@@ -86,14 +87,10 @@ impl TransactionVisibilityTracker {
         })
     }
 
-    fn state(&self) -> MutexGuard<'_, TransactionVisibilityState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns whether the transaction may be sent to a consumer now, and if so records it as
     /// published.
     pub(super) fn try_publish(&self, gtid: Gtid) -> bool {
-        let state = &mut *self.state();
+        let state = &mut *self.state.lock();
         let runs_ahead = state.sql_sessions == 0
             && state
                 .run_ahead_until
@@ -136,7 +133,7 @@ impl TransactionVisibilityTracker {
     /// lagged for too long. Returns true if only open SQL sessions prevent the feed from running
     /// ahead.
     fn record_executed(&self, gtid: Gtid, executed: GtidSet) -> bool {
-        let (state, now) = (&mut *self.state(), Instant::now());
+        let (state, now) = (&mut *self.state.lock(), Instant::now());
         state.executed = executed;
         let still_awaited = state
             .awaited
@@ -166,7 +163,7 @@ impl TransactionVisibilityTracker {
     ) -> Arc<GtidSet> {
         let executed = self.server.executed_gtids(GtidSet::new()).await;
         let position = {
-            let (accepted, state) = (accepted(), &mut *self.state());
+            let (accepted, state) = (accepted(), &mut *self.state.lock());
             let position = match executed {
                 Some(executed) => executed.intersection(&accepted),
                 // No SQL session is open, and any later one first waits for mysqld to execute this
@@ -185,7 +182,7 @@ impl TransactionVisibilityTracker {
     /// Records the GTIDs that a consumer had when it connected as published. It may have received
     /// them from another node's feed.
     pub(super) fn record_consumer_gtids(&self, executed: &GtidSet) {
-        self.state().published.union(executed);
+        self.state.lock().published.union(executed);
     }
 
     /// Opens a SQL session on the local mysqld that sees all published transactions. This stays
@@ -208,7 +205,7 @@ impl TransactionVisibilityTracker {
         let deadline = Instant::now() + CATCH_UP_TIMEOUT;
         // Wait once before taking the guard. Otherwise a server that lags far behind would block
         // all consumers.
-        let published = self.state().published.clone();
+        let published = self.state.lock().published.clone();
         wait_until_executed(&mut server, &published, deadline).await?;
         let (guard, published) = self.register_sql_session(slot);
         wait_until_executed(&mut server, &published, deadline).await?;
@@ -221,7 +218,7 @@ impl TransactionVisibilityTracker {
         self: &Arc<Self>,
         slot: Box<dyn Send + Sync>,
     ) -> (SqlSessionGuard, GtidSet) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.sql_sessions += 1;
         // The cached set may come from a different mysqld process than the one this session is
         // connected to.
@@ -243,7 +240,7 @@ pub(super) struct SqlSessionGuard {
 
 impl Drop for SqlSessionGuard {
     fn drop(&mut self) {
-        self.tracker.state().sql_sessions -= 1;
+        self.tracker.state.lock().sql_sessions -= 1;
     }
 }
 

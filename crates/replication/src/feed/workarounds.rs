@@ -6,9 +6,10 @@
 //! data really differs still stops.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_binlog::{
     EventError, decompress_transaction, reorder_deletes, split_few_row_events, split_row_events,
 };
@@ -70,7 +71,7 @@ impl ApplierWorkarounds {
     /// no untried workaround applies.
     #[must_use]
     pub fn enable_next(&self, code: u16, message: &str) -> Option<RowEventWorkaround> {
-        let enabled = &mut *self.lock();
+        let enabled = &mut *self.0.lock();
         let (gtid, workaround) = enabled.next(code, message)?;
         if enabled.failed_transactions.len() >= ENTRIES_MAX
             || enabled.order_sensitive_tables.len() >= ENTRIES_MAX
@@ -91,25 +92,25 @@ impl ApplierWorkarounds {
     /// Returns whether [`Self::enable_next`] would find a workaround for this error.
     #[must_use]
     pub fn has_next(&self, code: u16, message: &str) -> bool {
-        self.lock().next(code, message).is_some()
+        self.0.lock().next(code, message).is_some()
     }
 
     /// Disables all workarounds. Call this when the server's data is replaced, which means that
     /// they did not help.
     pub fn clear(&self) {
-        *self.lock() = EnabledRowEventRewrites::default();
+        *self.0.lock() = EnabledRowEventRewrites::default();
     }
 
     /// Returns whether this transaction has stopped the applier before.
     pub(super) fn has_failed(&self, gtid: Gtid) -> bool {
-        self.lock().failed_transactions.contains_key(&gtid)
+        self.0.lock().failed_transactions.contains_key(&gtid)
     }
 
     /// Returns the rewritten transaction, or `None` if it is sent as it is. `events` is a complete transaction.
     /// Only the server that failed receives split events; other consumers may be archives of the original ones.
     pub(super) fn rewrite(&self, gtid: Gtid, events: &Bytes, may_split: bool) -> Option<Bytes> {
         let tables = {
-            let enabled = self.lock();
+            let enabled = self.0.lock();
             let failed = enabled.failed_transactions.get(&gtid);
             let mut tables = failed.cloned().unwrap_or_default();
             match may_split {
@@ -130,10 +131,6 @@ impl ApplierWorkarounds {
             tracing::warn!(%gtid, %error, "failed to rewrite a transaction; sending it unchanged");
             None
         })
-    }
-
-    fn lock(&self) -> MutexGuard<'_, EnabledRowEventRewrites> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

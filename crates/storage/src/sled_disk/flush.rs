@@ -1,8 +1,10 @@
 //! Flushes journaled writes to sled, normally on a thread of its own while the journal takes new ones.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::thread::JoinHandle;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::failure::SledStoreError;
 use super::store::SledStore;
@@ -30,7 +32,7 @@ impl FlushingStore {
     /// Locks the store. Call [`Self::finish_flush`] before a write, which could otherwise overtake
     /// the flush.
     pub(super) fn lock(&self) -> MutexGuard<'_, SledStore> {
-        lock(&self.store)
+        self.store.lock()
     }
 
     /// Returns whether a flush is still working.
@@ -46,7 +48,7 @@ impl FlushingStore {
         let store = Arc::clone(&self.store);
         let thread = std::thread::Builder::new().name("log-flusher".into());
         let flush = thread.spawn(move || {
-            let mut store = lock(&store);
+            let mut store = store.lock();
             write_frames(&mut store, writes, last_frame)?;
             store.sync()
         });
@@ -129,8 +131,4 @@ fn merge_writes(writes: Vec<Write>) -> Vec<Write> {
         .map(|(key, value)| Write::SetMeta(key, value));
     let records = [Write::Append(log), Write::PutAccepted(accepted)];
     records.into_iter().chain(metas).chain(others).collect()
-}
-
-fn lock(store: &Mutex<SledStore>) -> MutexGuard<'_, SledStore> {
-    store.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -2,9 +2,10 @@
 //! with sled's contents.
 
 use std::ops::Range;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::RwLock;
 use quorate_types::LogIndex;
 
 use super::reader::SledStoreReader;
@@ -35,7 +36,7 @@ impl UnflushedWrites {
     }
 
     pub(super) fn add(&self, write: &Write, bounds: LogBounds) {
-        let mut state = self.lock_write();
+        let mut state = self.0.write();
         state.added.apply(write);
         state.bounds = bounds;
     }
@@ -49,7 +50,7 @@ impl UnflushedWrites {
     ) {
         let mut added = InMemoryLogContents::default();
         remaining.into_iter().for_each(|write| added.apply(write));
-        let mut state = self.lock_write();
+        let mut state = self.0.write();
         // Free the old contents after releasing the lock, so that readers do not wait for it.
         let old = std::mem::replace(&mut state.added, added);
         state.bounds = bounds;
@@ -59,17 +60,9 @@ impl UnflushedWrites {
 
     /// Records that data was removed from sled. The overlay must be empty.
     pub(super) fn record_removal(&self, bounds: LogBounds) {
-        let mut state = self.lock_write();
+        let mut state = self.0.write();
         state.bounds = bounds;
         state.removals += 1;
-    }
-
-    fn lock_write(&self) -> RwLockWriteGuard<'_, UnflushedWritesState> {
-        self.0.write().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn lock_read(&self) -> RwLockReadGuard<'_, UnflushedWritesState> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -92,7 +85,7 @@ impl SledReader {
 
 impl LogRead for SledReader {
     fn bounds(&self) -> Result<Option<(LogIndex, LogIndex)>, Error> {
-        Ok(self.overlay.lock_read().bounds)
+        Ok(self.overlay.0.read().bounds)
     }
 
     fn read(
@@ -101,7 +94,7 @@ impl LogRead for SledReader {
         bytes_max: usize,
     ) -> Result<Vec<EncodedLogRecord>, Error> {
         loop {
-            let state = self.overlay.lock_read();
+            let state = self.overlay.0.read();
             let removals = state.removals;
             let Some((first, last)) = state.bounds else {
                 return Ok(Vec::new());
@@ -118,7 +111,7 @@ impl LogRead for SledReader {
                 return Ok(added);
             }
             let mut records = self.store.read(below, bytes_max)?;
-            if self.overlay.lock_read().removals != removals {
+            if self.overlay.0.read().removals != removals {
                 continue;
             }
             extend_consecutive(&mut records, added, bytes_max);
@@ -132,7 +125,7 @@ impl LogRead for SledReader {
         bytes_max: usize,
     ) -> Result<Vec<EncodedLogRecord>, Error> {
         loop {
-            let state = self.overlay.lock_read();
+            let state = self.overlay.0.read();
             let removals = state.removals;
             let added = state.added.read_accepted(range.clone(), bytes_max);
             drop(state);
@@ -150,7 +143,7 @@ impl LogRead for SledReader {
                 let next = self.store.read_accepted(rest, 1)?;
                 merged.apply(&Write::PutAccepted(next));
             }
-            if self.overlay.lock_read().removals != removals {
+            if self.overlay.0.read().removals != removals {
                 continue;
             }
             merged.apply(&Write::PutAccepted(added));
@@ -159,7 +152,7 @@ impl LogRead for SledReader {
     }
 
     fn meta(&self, key: RaftMetadataKey) -> Result<Option<Bytes>, Error> {
-        let added = self.overlay.lock_read().added.meta(key);
+        let added = self.overlay.0.read().added.meta(key);
         match added {
             Some(value) => Ok(Some(value)),
             None => self.store.meta(key),

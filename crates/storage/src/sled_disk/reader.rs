@@ -4,9 +4,10 @@
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, RwLock};
 use quorate_types::LogIndex;
 
 use super::failure::{SledStoreError, catch_panic};
@@ -70,11 +71,11 @@ impl SharedSledTrees {
     }
 
     pub(super) fn state(&self) -> LiveIndexRanges {
-        *self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.state.lock()
     }
 
     fn update(&self, change: impl FnOnce(&mut LiveIndexRanges)) {
-        change(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner));
+        change(&mut self.state.lock());
     }
 
     /// Makes appended records visible to readers.
@@ -88,10 +89,7 @@ impl SharedSledTrees {
     }
 
     pub(super) fn truncate_from(&self, index: LogIndex) -> Result<(), SledStoreError> {
-        let _guard = self
-            .removal_lock
-            .write()
-            .unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.removal_lock.write();
         self.log.truncate_from(index)?;
         self.shrink_bounds(&Write::TruncateFrom(index));
         Ok(())
@@ -102,10 +100,7 @@ impl SharedSledTrees {
         floor: PurgeableTreeKind,
         index: LogIndex,
     ) -> Result<(), SledStoreError> {
-        let _guard = self
-            .removal_lock
-            .write()
-            .unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.removal_lock.write();
         self.meta_tree.set_floor(floor, index)?;
         match floor {
             PurgeableTreeKind::Log => {
@@ -127,10 +122,7 @@ impl SharedSledTrees {
         generation: Option<u64>,
         value: &[u8],
     ) -> Result<(), SledStoreError> {
-        let _guard = self
-            .removal_lock
-            .write()
-            .unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.removal_lock.write();
         self.meta_tree.publish(key, generation, value)
     }
 
@@ -190,10 +182,7 @@ impl SledStoreReader {
         read: impl FnOnce(&SharedSledTrees) -> Result<T, SledStoreError>,
     ) -> Result<T, Error> {
         let shared = &self.shared;
-        let _guard = shared
-            .removal_lock
-            .read()
-            .unwrap_or_else(PoisonError::into_inner);
+        let _guard = shared.removal_lock.read();
         catch_panic(|| read(shared))
             .map_err(|failure| failure.into_error("read the Raft log", &shared.dir))
     }

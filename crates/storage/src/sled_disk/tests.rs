@@ -30,7 +30,7 @@ fn syncs_complete_while_sled_is_stalled() {
     let dir = tempfile::tempdir().unwrap();
     let mut disk = SledDisk::open(dir.path(), &SledOptions::default()).unwrap();
     let (store, (done_tx, done)) = (disk.store.shared(), mpsc::channel());
-    let stall = store.lock().unwrap();
+    let stall = store.lock();
     let last = 5 * FLUSH_THRESHOLD_BYTES / RECORD_BYTES as u64;
     std::thread::scope(|scope| {
         scope.spawn(|| {

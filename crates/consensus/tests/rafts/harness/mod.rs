@@ -7,11 +7,12 @@ mod stalling_disk;
 mod throttled_proxy;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_consensus::{
     AcceptedTransactionReader, AppliedState, Consensus, ConsensusConfig, FatalRaftError,
     ProposalOutcome, RaftIdentity, RaftNodeStatus, RaftTimings, grpc_server,
@@ -176,12 +177,7 @@ impl TestCluster {
         }
         config.startup_vote_delay = vote_delay;
         let dial = self.addresses.clone();
-        config.endpoint_override = Arc::new(move |node| {
-            dial.lock()
-                .expect("the lock is not poisoned")
-                .get(&node)
-                .cloned()
-        });
+        config.endpoint_override = Arc::new(move |node| dial.lock().get(&node).cloned());
         let (consensus, service) = Consensus::start(config, TokioNet, disk)
             .await
             .expect("start");
@@ -224,7 +220,7 @@ impl TestCluster {
     }
 
     pub(crate) fn address(&self, id: NodeId) -> String {
-        self.addresses.lock().expect("the lock is not poisoned")[&id].to_string()
+        self.addresses.lock()[&id].to_string()
     }
 
     /// Simulates a crash of the node: its connections close, and unsynced writes are lost.
@@ -300,7 +296,7 @@ impl TestCluster {
     }
 
     pub(crate) fn make_reachable(&self, id: NodeId) {
-        let mut addresses = self.addresses.lock().expect("the lock is not poisoned");
+        let mut addresses = self.addresses.lock();
         let local = self.nodes[&id].local.clone();
         addresses.insert(id, local);
     }

@@ -1,9 +1,10 @@
 //! An in-memory disk whose syncs and index reads can be stalled by a test.
 
 use std::ops::Range;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use quorate_storage::{
     EncodedLogRecord, Error, LogDisk, LogRead, MemoryDisk, MemoryReader, RaftMetadataKey, Write,
 };
@@ -21,7 +22,7 @@ struct StallState {
 
 impl StallSwitch {
     fn state(&self) -> MutexGuard<'_, StallState> {
-        self.0.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.0.lock()
     }
 
     pub(crate) fn set(&self, stalled: bool) {
@@ -37,8 +38,7 @@ impl StallSwitch {
     fn wait(&self) {
         let mut state = self.state();
         state.call_count += 1;
-        let guard = self.0.1.wait_while(state, |state| state.is_stalled);
-        drop(guard.unwrap_or_else(PoisonError::into_inner));
+        self.0.1.wait_while(&mut state, |state| state.is_stalled);
     }
 }
 

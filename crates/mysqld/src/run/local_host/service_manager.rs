@@ -229,7 +229,7 @@ impl LocalMysqldManager {
     }
 
     fn track_stop_command(&self, command: ServiceCommand) {
-        let mut commands = self.stop_commands.lock().expect("mutex poisoned");
+        let mut commands = self.stop_commands.lock();
         commands.push(command);
     }
 
@@ -238,7 +238,7 @@ impl LocalMysqldManager {
         let deadline = Instant::now() + SERVICE_MANAGER_TIMEOUT;
         loop {
             {
-                let mut commands = self.stop_commands.lock().expect("mutex poisoned");
+                let mut commands = self.stop_commands.lock();
                 commands.retain_mut(ServiceCommand::is_running);
                 match commands.first() {
                     None => return Ok(()),

@@ -93,7 +93,7 @@ impl<N: Net, H: Host> RoleStateMachineDriver<N, H> {
                 true => SETTLED_TICK_INTERVAL,
                 false => TICK_INTERVAL,
             };
-            let next_tick = self.context.clock.aligned_deadline(last_tick, tick);
+            let next_tick = self.context.clock.timers.round(last_tick, tick);
             let input = tokio::select! {
                 biased;
                 Some(input) = inputs.recv() => input,

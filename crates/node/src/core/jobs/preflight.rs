@@ -8,8 +8,6 @@ use tokio::time::timeout;
 
 use super::{JobError, JobRunner};
 
-use crate::lock::lock;
-
 /// The checks are skipped after this time, so that a server with very many tables is not delayed.
 /// `quorate check` runs them too.
 const PREFLIGHT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -41,7 +39,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
     }
 
     fn log_new_findings(&self, findings: &[PreflightFinding]) {
-        let mut logged = lock(&self.logged_findings);
+        let mut logged = self.logged_findings.lock();
         for finding in findings.iter().filter(|finding| !logged.contains(finding)) {
             match finding.severity {
                 Severity::Info => tracing::info!(%finding, "preflight check note"),

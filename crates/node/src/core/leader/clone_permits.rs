@@ -5,9 +5,10 @@
 //! (protocol 4.9).
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex as StdMutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex as StdMutex;
 use quorate_types::{
     ClonePermit, ClonePermitChange, ClusterView, Command, Incarnation, LogReadError, Member,
     NodeId, Role, Standing,
@@ -18,7 +19,6 @@ use tokio::time::Instant;
 use crate::core::context::NodeContext;
 use crate::core::leader::candidates::release_series;
 use crate::core::leadership::{CommitError, LEADER_STEP_TIMEOUT, LeaderHandle, LeadershipError};
-use crate::lock::lock;
 use crate::tasks::BackgroundTasks;
 
 /// The time without progress after which a new clone permit is revoked, because another member may need
@@ -253,7 +253,7 @@ impl ClonePermitManager {
             let Some(leadership) = LeaderHandle::current(self.context.consensus()) else {
                 // Progress reports go to the current leader. If this node is elected, the holder
                 // gets a full timeout again.
-                *lock(&self.last_report) = None;
+                *self.last_report.lock() = None;
                 continue;
             };
             let state = self.context.applied_state();
@@ -304,7 +304,7 @@ impl ClonePermitManager {
         sequence: u64,
         access: impl FnOnce(&mut CloneProgressReport) -> T,
     ) -> T {
-        let mut last_report = lock(&self.last_report);
+        let mut last_report = self.last_report.lock();
         last_report.take_if(|last| last.sequence != sequence);
         access(last_report.get_or_insert_with(|| CloneProgressReport::new(sequence)))
     }

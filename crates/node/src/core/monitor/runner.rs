@@ -109,7 +109,7 @@ async fn repeat<N: Net, H: Host, C: PeriodicCheck<N, H>>(
             .set_about(WarningKind::CheckFailing, C::NAME, text);
     };
     loop {
-        let due = context.clock.aligned_deadline(Instant::now(), C::INTERVAL);
+        let due = context.clock.timers.round(Instant::now(), C::INTERVAL);
         match C::RUNS_ON_PROCESS_CHANGE {
             true => drop(timeout_at(due, running.changed()).await),
             false => sleep_until(due).await,

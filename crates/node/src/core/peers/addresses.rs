@@ -2,15 +2,14 @@
 //! Raft log lists those that moved or joined later.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use quorate_config::Config;
 use quorate_consensus::AppliedState;
 use quorate_net::Endpoint;
 use quorate_types::{Members, NodeId, Standing};
 use tokio::sync::watch;
-
-use crate::lock::lock;
 
 /// The known gRPC and gate addresses of every node.
 ///
@@ -51,7 +50,7 @@ impl AddressBook {
     /// ones.
     pub(crate) fn nodes(&self) -> BTreeSet<NodeId> {
         let members = self.members();
-        let hints = lock(&self.hints);
+        let hints = self.hints.lock();
         // Without a log, the recorded members may be the only nodes that still exist.
         let hinted = hints.keys().filter(|_| members.is_empty());
         let listed = members
@@ -79,14 +78,16 @@ impl AddressBook {
         let member = members.get(&node).map(|member| member.address.as_str());
         let member = member.and_then(|address| self.parse_usable(address));
         let configured = peer.map(|peer| peer.grpc.clone());
-        let hint = lock(&self.hints).get(&node).cloned();
+        let hint = self.hints.lock().get(&node).cloned();
         let mut candidates: Vec<Endpoint> = Vec::new();
         for candidate in [hint, configured, member].into_iter().flatten() {
             if !candidates.contains(&candidate) {
                 candidates.push(candidate);
             }
         }
-        let rotation = lock(&self.rotations)
+        let rotation = self
+            .rotations
+            .lock()
             .get(&node)
             .copied()
             .unwrap_or_default();
@@ -97,9 +98,9 @@ impl AddressBook {
     /// Records an address for `node` that another node reported. A new address is tried first.
     pub(crate) fn add_hint(&self, node: NodeId, address: &str) {
         if let Some(endpoint) = self.parse_usable(address) {
-            let mut hints = lock(&self.hints);
+            let mut hints = self.hints.lock();
             if hints.insert(node, endpoint.clone()) != Some(endpoint) {
-                lock(&self.rotations).remove(&node);
+                self.rotations.lock().remove(&node);
             }
         }
     }
@@ -120,7 +121,7 @@ impl AddressBook {
 
     /// Switches to the next gRPC address of a node that does not respond, if it has more than one.
     pub(crate) fn rotate_address(&self, node: NodeId) {
-        *lock(&self.rotations).entry(node).or_default() += 1;
+        *self.rotations.lock().entry(node).or_default() += 1;
     }
 
     /// Returns the address of a node's admin service for display, or an empty string if it is

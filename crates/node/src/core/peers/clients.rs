@@ -1,10 +1,11 @@
 //! gRPC clients for the admin services of the other nodes.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use quorate_net::{BoxIo, ClusterTls, Endpoint, Net, node_server_name};
 use quorate_proxy::StreamConnector;
 use quorate_types::NodeId;
@@ -15,7 +16,6 @@ use tokio::time::timeout;
 use tonic::transport::Channel;
 
 use crate::core::peers::addresses::AddressBook;
-use crate::lock::lock;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// The HTTP/2 keep-alive interval and timeout. A silent connection is replaced after twice this
@@ -54,7 +54,7 @@ impl PeerClients {
     /// built.
     pub(crate) fn channel(&self, node: NodeId) -> Option<Channel> {
         self.book.grpc(node)?;
-        let mut channels = lock(&self.channels);
+        let mut channels = self.channels.lock();
         let channel = channels.entry(node).or_insert_with(|| {
             let book = self.book.clone();
             resolving_channel(self.net.clone(), self.tls.clone(), node, move || {

@@ -4,9 +4,10 @@
 //! full of client sessions. Administrators get a few of these, and a new primary keeps room for the sessions of the
 //! previous one.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_proxy::ConnectionClass;
 use quorate_types::{ClusterView, NodeId, Role};
 use tokio::sync::watch;
@@ -14,7 +15,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::connection_counter::{ConnectionCounter, ConnectionSlot, ConnectionUsage};
 use crate::core::server::variables::ServerVariables;
-use crate::lock::lock;
 
 /// The number of connections reserved for the node. It normally uses ten, and temporarily more for
 /// a failover, a clone, a backup or a consistency check.
@@ -108,7 +108,7 @@ impl ConnectionLimiter {
     }
 
     fn on_primary_report(&self, count: usize) {
-        let mut expected = lock(&self.expected);
+        let mut expected = self.expected.lock();
         let is_recent = expected
             .reported_at
             .is_some_and(|at| at.elapsed() < PEAK_MEMORY);
@@ -128,14 +128,14 @@ impl ConnectionLimiter {
                     .try_acquire(reserved.div_ceil(ADMINISTRATOR_SHARE));
             }
             ConnectionClass::Migrating => {
-                let mut expected = lock(&self.expected);
+                let mut expected = self.expected.lock();
                 expected.count = expected.remaining().saturating_sub(1);
                 expected.active_at = Some(Instant::now());
             }
             ConnectionClass::New => {
                 let deadline = Instant::now() + NEW_CLIENT_WAIT_MAX;
                 loop {
-                    let kept = lock(&self.expected).remaining();
+                    let kept = self.expected.lock().remaining();
                     let (open, available) = (self.clients.open(), limit.saturating_sub(kept));
                     if open < available || open >= limit || Instant::now() >= deadline {
                         return self.clients.try_acquire(available);
@@ -191,9 +191,9 @@ mod tests {
         sleep(PEAK_MEMORY / 2).await;
         views.send(view(1)).unwrap();
         sleep(POLL_INTERVAL).await;
-        assert_eq!(lock(&limiter.expected).count, 40);
+        assert_eq!(limiter.expected.lock().count, 40);
         sleep(PEAK_MEMORY).await;
-        assert_eq!(lock(&limiter.expected).count, 1);
+        assert_eq!(limiter.expected.lock().count, 1);
     }
 
     #[tokio::test(start_paused = true)]

@@ -5,11 +5,12 @@
 //! - An applier with `REQUIRE_ROW_FORMAT` ignores the thread id in the binlog, so `CONNECTION_ID()` returns the id of a
 //!   worker. The feed holds such a statement back until replication has restarted without that option.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
+use parking_lot::Mutex;
 use quorate_binlog::TableDdlStatementInfo;
 use quorate_mysqld::Host;
 use quorate_net::Net;
@@ -21,7 +22,6 @@ use crate::core::server::ManagedServer;
 use crate::core::server::connector::ServerAccessError;
 use crate::core::server::state::is_same_process;
 use crate::core::shared_state::applier_barrier::SettingsBarriers;
-use crate::lock::lock;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const EXECUTED_POLL_S: f64 = 1.0;
@@ -39,7 +39,7 @@ pub(crate) fn feed_hook<N: Net, H: Host>(
         key_load: None,
         settings: SettingsBarriers::new(history, context.shared.applier_barrier.clone()),
     });
-    Arc::new(move |gtid, sent, events| lock(&barriers).before_transaction(gtid, sent, events))
+    Arc::new(move |gtid, sent, events| barriers.lock().before_transaction(gtid, sent, events))
 }
 
 struct FeedBarriers<N, H: Host> {

@@ -3,12 +3,11 @@
 //! After `RESET BINARY LOGS AND GTIDS`, a server would ask the feed for the entire log, and execute
 //! it over its data (protocol 4.7).
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quorate_mysqld::{DatadirOrProcessError, DatadirStateFile, Host};
 use quorate_types::GtidSet;
-
-use crate::lock::lock;
 
 /// A lower bound for `gtid_executed` of the last mysqld process that a repair has validated.
 #[derive(Default)]
@@ -17,16 +16,18 @@ pub(crate) struct GtidFloor(Mutex<Option<Arc<GtidSet>>>);
 impl GtidFloor {
     /// Returns `None` until a repair has validated a server.
     pub(crate) fn get(&self) -> Option<Arc<GtidSet>> {
-        lock(&self.0).clone()
+        self.0.lock().clone()
     }
 
     pub(crate) fn set(&self, executed: GtidSet) {
-        *lock(&self.0) = Some(Arc::new(executed));
+        *self.0.lock() = Some(Arc::new(executed));
     }
 
     /// Replaces `previous`, unless a repair has done so meanwhile.
     pub(crate) fn raise(&self, previous: &Arc<GtidSet>, executed: GtidSet) {
-        if let Some(floor) = lock(&self.0)
+        if let Some(floor) = self
+            .0
+            .lock()
             .as_mut()
             .filter(|floor| Arc::ptr_eq(floor, previous))
         {

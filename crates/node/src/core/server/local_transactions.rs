@@ -4,13 +4,13 @@
 //! They are either inert, like FLUSH and ANALYZE, which change no data, or errant. The module also
 //! remembers whether mysqld is known not to have assigned an accepted GTID to one of them.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quorate_mysqld::{BinlogRepairReport, Host, RepairError, find_inert_gtids, remember_inert};
 use quorate_types::GtidSet;
 
 use crate::core::server::state::is_same_process;
-use crate::lock::lock;
 
 /// Remembers the mysqld process that passed the check for reused GTIDs (protocol 4.6). It had all
 /// of its own transactions by then, so it cannot reuse a GTID later.
@@ -26,11 +26,11 @@ impl<P> GtidReuseCheck<P> {
     /// Returns whether `process` has passed the check. If it has not, it may be missing a
     /// transaction, and so would any copy of it.
     pub(crate) fn is_clean(&self, process: Option<&Arc<P>>) -> bool {
-        is_same_process(lock(&self.0).as_ref(), process)
+        is_same_process(self.0.lock().as_ref(), process)
     }
 
     pub(crate) fn record_clean(&self, process: Option<Arc<P>>) {
-        *lock(&self.0) = process;
+        *self.0.lock() = process;
     }
 }
 
@@ -55,14 +55,14 @@ impl ErrantTransactionClassifier {
     /// Clears the classification, because the data directory may be replaced or its binlog
     /// discarded.
     pub(crate) fn reset(&self) {
-        let mut classified = lock(&self.classified);
+        let mut classified = self.classified.lock();
         // Keep `logged`: it is the evidence for data left by an older release until a repair has
         // completed.
         (classified.inert, classified.errant) = (GtidSet::new(), GtidSet::new());
     }
 
     pub(crate) fn record_repair(&self, report: &BinlogRepairReport) {
-        let mut classified = lock(&self.classified);
+        let mut classified = self.classified.lock();
         classified.inert.union(&report.inert);
         classified.logged.union(&report.logged);
         classified.logged_writes.union(&report.logged_writes);
@@ -71,28 +71,28 @@ impl ErrantTransactionClassifier {
     /// Treats these transactions as inert until the next repair, so that the feed serves a server that has them. Only
     /// for a forced recovery, which never ends in service without a repair.
     pub(crate) fn tolerate(&self, gtids: &GtidSet) {
-        lock(&self.classified).inert.union(gtids);
+        self.classified.lock().inert.union(gtids);
     }
 
     /// Returns the GTIDs that were in the binlogs which repairs discarded.
     pub(crate) fn logged(&self) -> GtidSet {
-        lock(&self.classified).logged.clone()
+        self.classified.lock().logged.clone()
     }
 
     /// Returns the row and XA transactions that repairs found in those binlogs.
     pub(crate) fn logged_writes(&self) -> GtidSet {
-        lock(&self.classified).logged_writes.clone()
+        self.classified.lock().logged_writes.clone()
     }
 
     /// Forgets the inert transactions that are no longer in `executed`.
     pub(crate) fn retain(&self, executed: &GtidSet) {
-        let mut classified = lock(&self.classified);
+        let mut classified = self.classified.lock();
         classified.inert = classified.inert.intersection(executed);
     }
 
     /// Returns the inert transactions, for which the feed must not reject the server.
     pub(crate) fn inert(&self) -> GtidSet {
-        lock(&self.classified).inert.clone()
+        self.classified.lock().inert.clone()
     }
 
     /// Returns the errant transactions among `unaccepted`, which the server executed but the log did not
@@ -113,7 +113,7 @@ impl ErrantTransactionClassifier {
     ) -> Result<GtidSet, RepairError> {
         let _searching = self.search.lock().await;
         let unknown = {
-            let classified = lock(&self.classified);
+            let classified = self.classified.lock();
             unaccepted
                 .difference(&classified.inert)
                 .difference(&classified.errant)
@@ -124,7 +124,7 @@ impl ErrantTransactionClassifier {
                 tracing::info!(%inert, "found local transactions that change no data");
                 remember_inert(host, inert.clone()).await?;
             }
-            let mut classified = lock(&self.classified);
+            let mut classified = self.classified.lock();
             classified.errant.union(&unknown.difference(&inert));
             classified.inert.union(&inert);
         }

@@ -1,11 +1,10 @@
 //! A cache of mysqld's global variables.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quorate_mysqld::{AdminSession, AdminSessionError};
-
-use crate::lock::lock;
 
 /// mysqld's global variables as last read, for callers that must not wait for a query.
 #[derive(Clone, Debug, Default)]
@@ -29,7 +28,7 @@ impl ServerVariables {
         session: &mut AdminSession,
         is_needed: fn(&str) -> bool,
     ) -> Result<Arc<BTreeMap<String, String>>, AdminSessionError> {
-        let cached = lock(&self.0).clone();
+        let cached = self.0.lock().clone();
         let needed: Vec<_> = cached
             .iter()
             .filter(|(name, _)| is_needed(name))
@@ -42,11 +41,11 @@ impl ServerVariables {
     }
 
     pub(crate) fn store(&self, variables: Arc<BTreeMap<String, String>>) {
-        *lock(&self.0) = variables;
+        *self.0.lock() = variables;
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<String> {
-        let cached = lock(&self.0);
+        let cached = self.0.lock();
         cached.get(name).cloned()
     }
 }

@@ -3,12 +3,9 @@
 //! Every logged statement that is not a row change counts as a change of the accounts. A write to the grant tables takes
 //! effect only with `FLUSH PRIVILEGES`, which is such a statement.
 
-use std::sync::Mutex;
-
+use parking_lot::Mutex;
 use quorate_proxy::AccountsVersion;
 use quorate_types::{Gtid, GtidSet};
-
-use crate::lock::lock;
 
 #[derive(Debug, Default)]
 pub(crate) struct AccountChanges(Mutex<ChangeState>);
@@ -25,31 +22,31 @@ struct ChangeState {
 impl AccountChanges {
     /// Returns `None` while the accounts may be changing.
     pub(crate) fn version(&self) -> Option<AccountsVersion> {
-        let state = lock(&self.0);
+        let state = self.0.lock();
         (state.is_tracking && state.pending.is_empty()).then(|| AccountsVersion::now(state.count))
     }
 
     /// Suspends reuse until the statement is executed. Call this before a primary gets its ACK, or a replica receives it.
     pub(super) fn record(&self, statement: Gtid) {
-        let mut state = lock(&self.0);
+        let mut state = self.0.lock();
         state.pending.insert(statement);
         state.count += 1;
     }
 
     /// Call this only once all statements that the current process has yet to execute are recorded.
     pub(crate) fn on_executed(&self, executed: &GtidSet) {
-        let mut state = lock(&self.0);
+        let mut state = self.0.lock();
         state.is_tracking = true;
         state.pending = state.pending.difference(executed);
     }
 
     /// Invalidates all lookups after the node has reloaded the grant tables, which is not logged.
     pub(crate) fn on_reloaded(&self) {
-        lock(&self.0).count += 1;
+        self.0.lock().count += 1;
     }
 
     pub(super) fn on_new_process(&self) {
-        let mut state = lock(&self.0);
+        let mut state = self.0.lock();
         *state = ChangeState {
             count: state.count + 1,
             ..ChangeState::default()

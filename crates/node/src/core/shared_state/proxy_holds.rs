@@ -1,14 +1,12 @@
 //! The standalone proxies that a switchover pauses. A node cannot connect to them, so each collects its requests here.
 
-use std::sync::Mutex;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use quorate_wire::v1::HoldRequest;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
-
-use crate::lock::lock;
 
 /// A proxy whose reply is this late is frozen or cut off. No switchover waits for it until it replies.
 const SILENCE: Duration = Duration::from_millis(200);
@@ -39,7 +37,7 @@ impl ProxyHolds {
     /// Adds a proxy, until the receiver is dropped.
     pub(crate) fn register(&self) -> (watch::Sender<HoldExchange>, watch::Receiver<HoldExchange>) {
         let (sender, receiver) = watch::channel(HoldExchange::default());
-        let mut all = lock(&self.0);
+        let mut all = self.0.lock();
         all.retain(|proxy| !proxy.is_closed());
         all.push(sender.clone());
         (sender, receiver)
@@ -53,7 +51,7 @@ impl ProxyHolds {
         within: Duration,
     ) -> impl Future<Output = bool> + use<> {
         let (now, mut awaited) = (Instant::now(), Vec::new());
-        for proxy in lock(&self.0).iter().filter(|proxy| !proxy.is_closed()) {
+        for proxy in self.0.lock().iter().filter(|proxy| !proxy.is_closed()) {
             proxy.send_modify(|last| {
                 *last = HoldExchange {
                     id: last.id + 1,

@@ -2,15 +2,15 @@
 //! sessions can migrate.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quorate_mysqld::StoredProgramNames;
 use quorate_proxy::StoredPrograms;
 use quorate_types::{Gtid, GtidSet};
 use tokio::sync::watch;
 
 use crate::core::shared_state::set_if_changed;
-use crate::lock::lock;
 
 #[derive(Debug)]
 pub(crate) struct StoredProgramCache {
@@ -58,7 +58,7 @@ impl StoredProgramCache {
     }
 
     pub(super) fn add_pending(&self, gtid: Gtid, text: &[u8]) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.pending.insert(gtid, text.to_vec());
         state.version += 1;
         self.published
@@ -67,7 +67,8 @@ impl StoredProgramCache {
 
     /// Returns whether a pending statement is among the `executed` transactions.
     pub(super) fn is_stale(&self, executed: &GtidSet) -> bool {
-        lock(&self.state)
+        self.state
+            .lock()
             .pending
             .keys()
             .any(|gtid| executed.contains(*gtid))
@@ -75,7 +76,7 @@ impl StoredProgramCache {
 
     /// Replaces the list with one that covers at least the `executed` transactions.
     pub(crate) fn on_listed(&self, executed: &GtidSet, listing: ProgramListing) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.pending.retain(|gtid, _| !executed.contains(*gtid));
         state.version += 1;
         let names = listing.names.clone();
@@ -90,17 +91,17 @@ impl StoredProgramCache {
     }
 
     pub(crate) fn forget(&self) {
-        lock(&self.state).listing = None;
+        self.state.lock().listing = None;
         set_if_changed(&self.published, Arc::new(StoredPrograms::unlisted()));
     }
 
     /// Returns a number that changes with the list during the lifetime of this process.
     pub(crate) fn version(&self) -> u64 {
-        lock(&self.state).version
+        self.state.lock().version
     }
 
     pub(crate) fn current(&self) -> Option<ProgramListing> {
-        lock(&self.state).current()
+        self.state.lock().current()
     }
 }
 

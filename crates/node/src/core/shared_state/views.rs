@@ -5,8 +5,9 @@
 //! session.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quorate_binlog::{origin_of_statement, stored_program_ddl_text, view_ddl_text};
 use quorate_proxy::{ServerDependentViewNames, ViewDefinition};
 use quorate_types::{Gtid, GtidSet};
@@ -14,7 +15,6 @@ use tokio::sync::watch;
 
 use crate::core::shared_state::account_changes::AccountChanges;
 use crate::core::shared_state::stored_programs::StoredProgramCache;
-use crate::lock::lock;
 
 #[derive(Debug, Default)]
 pub(crate) struct SqlViewCache {
@@ -48,7 +48,7 @@ impl SqlViewCache {
         if view.is_none() && routine.is_none() {
             return;
         }
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let listed = state.listed.as_ref();
         let is_pending = listed.is_none_or(|(_, executed)| !executed.contains(gtid));
         if let Some(text) = routine.filter(|_| is_pending) {
@@ -63,7 +63,7 @@ impl SqlViewCache {
     /// Returns the current version and the names of server-dependent views. The names are omitted
     /// if the caller already has this `version`. Returns `None` if the views have not been listed.
     pub(crate) fn names(&self, version: u64) -> Option<(u64, Option<ServerDependentViewNames>)> {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         state.listed.as_ref()?;
         let new = (state.version != version).then(|| state.names.clone());
         Some((state.version, new))
@@ -81,7 +81,7 @@ impl SqlViewCache {
     }
 
     pub(crate) fn on_listed(&self, executed: GtidSet, views: Vec<ViewDefinition>) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state
             .pending_views
             .retain(|gtid, _| !executed.contains(*gtid));
@@ -93,7 +93,7 @@ impl SqlViewCache {
     /// the first version number, chosen so that it differs from those of earlier node processes.
     pub(crate) fn invalidate(&self, version: u64) {
         self.accounts.on_new_process();
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.listed.take().is_some() || state.version == 0 {
             state.version = state.version.max(version);
             self.names_added.send_modify(|count| *count += 1);
@@ -102,7 +102,7 @@ impl SqlViewCache {
 
     /// Returns whether mysqld has created views or routines since they were last listed.
     pub(crate) fn is_stale(&self, executed: &GtidSet) -> bool {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         state
             .pending_views
             .keys()

@@ -1,9 +1,9 @@
 //! The problems of this node that need an operator, but do not make it unhealthy.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
-use crate::lock::lock;
+use parking_lot::Mutex;
 
 /// The kinds of warnings, in the order in which the status shows them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -63,13 +63,14 @@ impl RaisedWarnings {
 
     pub(crate) fn set_about(&self, kind: WarningKind, subject: &'static str, text: Option<String>) {
         match text {
-            Some(text) => lock(&self.0).insert((kind, subject), text),
-            None => lock(&self.0).remove(&(kind, subject)),
+            Some(text) => self.0.lock().insert((kind, subject), text),
+            None => self.0.lock().remove(&(kind, subject)),
         };
     }
 
     pub(crate) fn list(&self) -> Vec<(WarningKind, String)> {
-        lock(&self.0)
+        self.0
+            .lock()
             .iter()
             .map(|((kind, _), text)| (*kind, text.clone()))
             .collect()

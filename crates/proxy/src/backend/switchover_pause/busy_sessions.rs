@@ -1,12 +1,11 @@
 //! Counts the sessions that a switchover has to wait for.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 
+use parking_lot::Mutex;
 use quorate_types::Epoch;
 use tokio::sync::Notify;
-
-use crate::locked::locked;
 
 /// Every statement changes the counts twice, so the sessions are spread over several locks.
 const SHARDS: usize = 32;
@@ -42,7 +41,7 @@ impl BusySessions {
     /// On the first pause request of an epoch, marks the busy sessions as long-running.
     pub(super) fn on_pause(&self, epoch: Epoch) {
         for shard in &self.shards {
-            let mut busy = locked(&shard.busy);
+            let mut busy = shard.busy.lock();
             if busy.epoch < Some(epoch) {
                 busy.epoch = Some(epoch);
                 busy.long_running = busy.all;
@@ -60,7 +59,7 @@ impl BusySessions {
                 let mut notified = std::pin::pin!(shard.idle_notify.notified());
                 notified.as_mut().enable();
                 let (all, long_running) = {
-                    let busy = locked(&shard.busy);
+                    let busy = shard.busy.lock();
                     (busy.all, busy.long_running)
                 };
                 if all != 0 && !(skip_long_running && all == long_running) {
@@ -100,7 +99,7 @@ impl SessionBusyFlag {
         if self.busy_since.is_some() == is_busy {
             return;
         }
-        let mut busy = locked(&self.shard.busy);
+        let mut busy = self.shard.busy.lock();
         match self.busy_since.take() {
             None => {
                 busy.all += 1;

@@ -108,7 +108,7 @@ impl GateFixture {
     }
 
     fn set_accounts(&self, accounts: &[&str]) {
-        *self.accounts.0.lock().unwrap() = parse_accounts(accounts);
+        *self.accounts.0.lock() = parse_accounts(accounts);
     }
 
     /// Opens a connection through the gate, and reads the greeting.

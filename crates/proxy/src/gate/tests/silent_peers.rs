@@ -70,17 +70,11 @@ impl BusyPrimary {
     }
 
     fn lose_contact(&self) {
-        *self.contacts.lost_at.lock().unwrap() = Some(Instant::now());
+        *self.contacts.lost_at.lock() = Some(Instant::now());
     }
 
     fn killed(&self) -> Vec<u32> {
-        self.sessions
-            .killed
-            .lock()
-            .unwrap()
-            .iter()
-            .copied()
-            .collect()
+        self.sessions.killed.lock().iter().copied().collect()
     }
 }
 

@@ -79,7 +79,7 @@ async fn routes_writes_from_any_node_to_primary() {
         assert_eq!(client.read_greeting_node().await, 2);
         client.round_trip(b"anything").await;
     }
-    assert_eq!(cluster.node(2).received.lock().unwrap().len(), 3 * 8);
+    assert_eq!(cluster.node(2).received.lock().len(), 3 * 8);
 }
 
 #[tokio::test(start_paused = true)]

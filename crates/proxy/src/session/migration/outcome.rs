@@ -9,7 +9,7 @@ use crate::LoggedCommit;
 use crate::TicketedConnection;
 use crate::packets::error_packet::{self, RollbackCause};
 use crate::packets::frames::packet;
-use crate::packets::framing::ErrorPacketPlacement;
+use crate::packets::protocol_tracker::ErrorPacketPlacement;
 use crate::session::error::{CloseReason, MigrationError};
 use crate::session::lost_transaction::LostTransaction;
 use crate::session::refusal::{report_rollback, send_ok};

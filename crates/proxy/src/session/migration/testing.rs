@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::StoredPrograms;
-use crate::packets::framing::ProtocolTracker;
+use crate::packets::protocol_tracker::ProtocolTracker;
 use crate::session::state::SessionState;
 use crate::testing::packet;
 

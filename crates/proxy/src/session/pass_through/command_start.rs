@@ -4,8 +4,8 @@
 use quorate_sql::{SqlTokenizer, StatementKind};
 
 use crate::packets::error_packet::{AutomaticRetry, PDO_COMMIT};
-use crate::packets::framing::PacketObserver;
 use crate::packets::protocol::{COM_QUERY, COM_STMT_EXECUTE, COM_STMT_PREPARE, HEADER_OK};
+use crate::packets::protocol_tracker::PacketObserver;
 use crate::packets::query_attributes::split_attributes;
 use crate::packets::response::ExpectedPacket;
 

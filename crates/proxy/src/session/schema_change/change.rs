@@ -239,12 +239,12 @@ fn interrupted() -> OnlineAlterStepResult {
 #[cfg(test)]
 mod tests {
     use std::collections::VecDeque;
-    use std::sync::Mutex;
 
     use OnlineAlterStep::{CheckSize, DryRun, Start, Stop, Wait};
     use OnlineAlterStepResult::{Completed, NextStep, RetryLater, Running, UnknownTicket};
     use futures_util::FutureExt;
     use futures_util::future::{BoxFuture, ready};
+    use parking_lot::Mutex;
 
     use super::*;
 
@@ -273,7 +273,7 @@ mod tests {
             ticket: &str,
             _: &SchemaChangeSpec,
         ) -> BoxFuture<'_, Option<OnlineAlterStepResult>> {
-            let next = self.0.lock().unwrap().pop_front();
+            let next = self.0.lock().pop_front();
             let response = next.and_then(|(expected, expected_ticket, response)| {
                 assert_eq!((step, ticket), (expected, expected_ticket));
                 response
@@ -290,7 +290,7 @@ mod tests {
         let mut change = PendingSchemaChange::new(&primary, SchemaChangeSpec::default());
         change.step = step;
         let response = change.drive(&primary, &AtomicBool::new(cancel)).await;
-        assert_eq!(primary.0.into_inner().unwrap(), []);
+        assert_eq!(primary.0.into_inner(), []);
         response
     }
 

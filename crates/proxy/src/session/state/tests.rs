@@ -10,9 +10,9 @@ use quorate_types::Gtid;
 
 use super::command::MAX_STORED_BYTES;
 use super::*;
-use crate::packets::framing::ProtocolTracker;
 use crate::packets::protocol::COM_PING;
 use crate::packets::protocol::{COM_STMT_CLOSE, COM_STMT_SEND_LONG_DATA};
+use crate::packets::protocol_tracker::ProtocolTracker;
 use crate::sql::stored_programs::StoredPrograms;
 use crate::testing::{account, packet};
 

@@ -1,8 +1,8 @@
 //! Forwards one session of the program packet by packet, and records what its client sees.
 
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use quorate_net::BoxIo;
 use tokio::io::{AsyncWriteExt, BufReader, BufWriter, ReadHalf, WriteHalf, split};
 use tokio::sync::watch;
@@ -47,10 +47,6 @@ impl<'a> ObservedSession<'a> {
         session
     }
 
-    fn state(&self) -> MutexGuard<'_, SessionState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Forwards a session with `node`, whose `greeting` the client has received.
     pub(in crate::demo) async fn forward(
         &self,
@@ -62,7 +58,7 @@ impl<'a> ObservedSession<'a> {
         self.on_response(greeting);
         self.end_request();
         // A client may only check that the port is open, or may reject the certificate.
-        self.state().expects_close = true;
+        self.state.lock().expects_close = true;
         let first = RawPacket::read(&mut client).await?;
         server.write_all(first.bytes()).await?;
         if first.requests_tls() {
@@ -83,12 +79,16 @@ impl<'a> ObservedSession<'a> {
         let mut from = BufReader::new(from);
         while let Ok(packet) = RawPacket::read(&mut from).await {
             match packet.command() {
-                Some(COM_QUIT) => self.state().expects_close = true,
+                Some(COM_QUIT) => self.state.lock().expects_close = true,
                 None | Some(COM_STMT_SEND_LONG_DATA | COM_STMT_CLOSE) => {}
                 Some(command) => {
                     self.begin_request();
-                    self.traffic.state().last_use.insert(node, Instant::now());
-                    let mut state = self.state();
+                    self.traffic
+                        .state
+                        .lock()
+                        .last_use
+                        .insert(node, Instant::now());
+                    let mut state = self.state.lock();
                     state.is_statement = matches!(command, COM_QUERY | COM_STMT_EXECUTE);
                     state.has_uncommitted_rows &= !is_rollback(packet.bytes());
                 }
@@ -97,7 +97,7 @@ impl<'a> ObservedSession<'a> {
             let _ = to.write_all(packet.bytes()).await;
             let _ = to.flush().await;
         }
-        self.state().expects_close = true;
+        self.state.lock().expects_close = true;
     }
 
     async fn forward_responses(
@@ -114,13 +114,13 @@ impl<'a> ObservedSession<'a> {
                 && let Some(point) = self.on_response(&packet)
                 && let Some(released) = self.traffic.enter_trap(point, node)
             {
-                self.state().withholds_commit = point == CriticalPoint::Commit;
+                self.state.lock().withholds_commit = point == CriticalPoint::Commit;
                 let _ = released.await;
                 // The response is treated as if it had not left the node's machine.
                 let _ = fault
                     .wait_for(|fault| matches!(fault, None | Some(NodeFault::Partition)))
                     .await;
-                self.state().withholds_commit = false;
+                self.state.lock().withholds_commit = false;
             }
             self.end_request();
             to.write_all(packet.bytes()).await?;
@@ -132,7 +132,7 @@ impl<'a> ObservedSession<'a> {
     }
 
     fn on_response(&self, packet: &RawPacket) -> Option<CriticalPoint> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if let Some(error) = packet.error() {
             state.expects_close = true;
             let failure = ClientFailure::Error {
@@ -152,20 +152,20 @@ impl<'a> ObservedSession<'a> {
     }
 
     fn begin_request(&self) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.expects_close = false;
         if state.waiting_since.is_none() {
             state.waiting_since = Some(Instant::now());
-            self.traffic.state().begun += 1;
+            self.traffic.state.lock().begun += 1;
         }
     }
 
     /// Returns whether the client was waiting.
     fn end_request(&self) -> bool {
-        let Some(since) = self.state().waiting_since.take() else {
+        let Some(since) = self.state.lock().waiting_since.take() else {
             return false;
         };
-        let mut traffic = self.traffic.state();
+        let mut traffic = self.traffic.state.lock();
         traffic.ended += 1;
         traffic.summary.longest_wait = traffic.summary.longest_wait.max(since.elapsed());
         true
@@ -174,7 +174,7 @@ impl<'a> ObservedSession<'a> {
 
 impl Drop for ObservedSession<'_> {
     fn drop(&mut self) {
-        let (was_waiting, state) = (self.end_request(), self.state());
+        let (was_waiting, state) = (self.end_request(), self.state.lock());
         let failure = match was_waiting {
             _ if state.expects_close => return,
             true if state.withholds_commit => ClientFailure::LostAfterCommit,

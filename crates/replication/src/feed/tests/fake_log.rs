@@ -1,8 +1,8 @@
 //! An in-memory [`CommittedLog`] for tests of the feed.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 
+use parking_lot::Mutex;
 use quorate_types::{
     AcceptedEntry, AcceptedTransaction, BinlogSource, Gtid, GtidSet, LogIndex, LogReadError,
     ReadIndexError, Transaction, TransactionFragmentCursor, TransactionReadBatch,
@@ -65,7 +65,7 @@ impl FakeLog {
     }
 
     fn add(&self, entry: AcceptedEntry) {
-        let mut shared = self.shared.lock().unwrap();
+        let mut shared = self.shared.lock();
         let mut accepted = GtidSet::clone(&shared.accepted);
         for transaction in &entry.transactions {
             assert!(accepted.insert(transaction.gtid()), "accepted twice");
@@ -84,7 +84,7 @@ impl FakeLog {
         for bytes in events.chunks(part_bytes) {
             let index = self.next_index();
             let part = (gtid, Bytes::copy_from_slice(bytes));
-            self.shared.lock().unwrap().parts.insert(index.0, part);
+            self.shared.lock().parts.insert(index.0, part);
             self.append_unrelated();
             self.append_unrelated();
         }
@@ -101,23 +101,23 @@ impl FakeLog {
     pub(crate) fn append_unapplied(&self, transaction: (Gtid, Bytes)) {
         let file = source("binlog.000001");
         let entry = entry(self.next_index(), epoch(1, 1), &file, &[transaction]);
-        self.shared.lock().unwrap().unapplied.push(entry);
+        self.shared.lock().unapplied.push(entry);
     }
 
     pub(crate) fn purge_before(&self, index: u64) {
-        self.shared.lock().unwrap().purged_before = index;
+        self.shared.lock().purged_before = index;
     }
 
     pub(crate) fn barrier_count(&self) -> u32 {
-        self.shared.lock().unwrap().barriers
+        self.shared.lock().barriers
     }
 
     pub(crate) fn lose_leader(&self, barriers: u32) {
-        self.shared.lock().unwrap().failing_barriers = barriers;
+        self.shared.lock().failing_barriers = barriers;
     }
 
     fn check_not_purged(&self, from: u64) -> Result<(), LogReadError> {
-        let first = self.shared.lock().unwrap().purged_before;
+        let first = self.shared.lock().purged_before;
         if from < first {
             return Err(LogReadError::Purged {
                 first: LogIndex(first),
@@ -156,11 +156,11 @@ impl CommittedLog for FakeLog {
     }
 
     fn accepted(&self) -> Arc<GtidSet> {
-        self.shared.lock().unwrap().accepted.clone()
+        self.shared.lock().accepted.clone()
     }
 
     async fn barrier(&self) -> Result<(), ReadIndexError> {
-        let mut shared = self.shared.lock().unwrap();
+        let mut shared = self.shared.lock();
         shared.barriers += 1;
         if shared.failing_barriers > 0 {
             shared.failing_barriers -= 1;
@@ -176,7 +176,7 @@ impl CommittedLog for FakeLog {
     }
 
     async fn seek(&self, executed: &GtidSet) -> Result<LogIndex, LogReadError> {
-        let shared = self.shared.lock().unwrap();
+        let shared = self.shared.lock();
         let has_missing_gtid = |entry: &AcceptedEntry| {
             let mut gtids = entry.transactions.iter().map(AcceptedTransaction::gtid);
             gtids.any(|gtid| !executed.contains(gtid))
@@ -197,7 +197,7 @@ impl CommittedLog for FakeLog {
         bytes_max: usize,
     ) -> Result<TransactionReadBatch, LogReadError> {
         self.check_not_purged(from.0)?;
-        let shared = self.shared.lock().unwrap();
+        let shared = self.shared.lock();
         let mut batch = TransactionReadBatch {
             entries: Vec::new(),
             next: self.applied.borrow().next(),
@@ -219,7 +219,7 @@ impl CommittedLog for FakeLog {
         unread: &mut TransactionFragmentCursor,
     ) -> Result<Vec<Bytes>, LogReadError> {
         self.check_not_purged(unread.next.0)?;
-        let shared = self.shared.lock().unwrap();
+        let shared = self.shared.lock();
         let mut parts = shared.parts.range(unread.next.0..=unread.last.0);
         // Return one fragment at a time, so that the reader must call again.
         let part = parts.next().map(|(_, (gtid, bytes))| {

@@ -1,10 +1,10 @@
 //! A fake local mysqld for tests of the feed.
 
-use std::sync::Mutex;
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use quorate_mysql_wire::{ClientCommand, Row, ServerConnection, ServerOptions};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -35,7 +35,7 @@ impl FakeServer {
     }
 
     pub(super) fn queries(&self) -> Vec<String> {
-        self.queries.lock().unwrap().clone()
+        self.queries.lock().clone()
     }
 
     /// Returns whether the server executes the GTIDs in `wanted` within the time `wait`.
@@ -78,7 +78,7 @@ impl FakeServer {
                     u8::from(timed_out).to_string()
                 }
                 None => {
-                    self.queries.lock().unwrap().push(sql.clone());
+                    self.queries.lock().push(sql.clone());
                     sql
                 }
             };

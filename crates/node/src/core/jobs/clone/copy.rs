@@ -1,9 +1,10 @@
 //! The copy step of a clone: runs MySQL's `CLONE` on a scratch mysqld and reports its progress.
 
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_mysqld::{CloneProgress, CloneTempDir, Host, Signal};
 use quorate_net::{Endpoint, Net};
 use quorate_proxy::{CloneTunnel, CloneTunnelError};
@@ -16,7 +17,6 @@ use super::progress::CloneProgressCounter;
 use crate::core::jobs::{CloneError, JobError, JobRunner};
 use crate::core::leader::clone_permits::{GrantedClonePermit, stall_timeout};
 use crate::core::server::clone_progress::CloneProgressPoll;
-use crate::lock::lock;
 
 const PROGRESS_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A new copy fails if the donor's gate is unreachable and no data has arrived for this long.
@@ -90,7 +90,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         server.stop(Signal::Kill).await?;
         copied.map_err(|error| {
             // Prefer the tunnel's error, because mysqld only sees a closed connection.
-            let reason = lock(&failure).take();
+            let reason = failure.lock().take();
             reason.map_or(error, |reason| CloneError::Tunnel(reason).into())
         })
     }
@@ -132,7 +132,7 @@ async fn wait_for_donor_loss(
             (received, received_at) = (progress.received_bytes(), Instant::now());
         }
         let limit = stall_timeout(DONOR_UNREACHABLE_TIMEOUT, received_at - started_at);
-        if let Some(reason) = lock(failure).clone()
+        if let Some(reason) = failure.lock().clone()
             && received_at.elapsed() >= limit
         {
             return CloneError::Tunnel(reason).into();

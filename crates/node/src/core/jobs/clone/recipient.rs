@@ -2,10 +2,11 @@
 //! recently.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_role::MysqldLifecycleState;
 use quorate_types::{GtidSet, NodeId, error_chain};
 use tokio::time::{Instant, timeout};
@@ -15,7 +16,6 @@ use super::progress::CloneProgressCounter;
 use crate::core::context::NodeContext;
 use crate::core::jobs::{CloneError, JobError};
 use crate::core::leader::clone_permits::{ClonePermitManager, GrantedClonePermit};
-use crate::lock::lock;
 
 /// The interval between requests for a permit.
 const REQUEST_RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -92,7 +92,7 @@ impl CloneRecipient {
     }
 
     fn failed_donors(&self) -> BTreeSet<NodeId> {
-        let mut donor_failures = lock(&self.donor_failures);
+        let mut donor_failures = self.donor_failures.lock();
         donor_failures.retain(|_, at| at.elapsed() < FAILED_DONOR_BACKOFF);
         donor_failures.keys().copied().collect()
     }
@@ -125,12 +125,12 @@ impl CloneRecipient {
     }
 
     pub(super) fn on_copied(&self, total_log_bytes: u64) {
-        *lock(&self.copy_end) = Some(total_log_bytes);
+        *self.copy_end.lock() = Some(total_log_bytes);
     }
 
     /// Names the budget that a clone needs, if more was written after the last copy's end than the log could keep.
     pub(super) fn warn_if_budget_was_too_small(&self) {
-        let Some(copy_end) = lock(&self.copy_end).take() else {
+        let Some(copy_end) = self.copy_end.lock().take() else {
             return;
         };
         let written = self.total_log_bytes().saturating_sub(copy_end);
@@ -155,7 +155,7 @@ impl CloneRecipient {
 
     pub(super) fn on_failure(&self, donor: NodeId, error: &JobError) {
         if !matches!(error, JobError::Clone(CloneError::CannotCatchUp(_))) {
-            *lock(&self.copy_end) = None;
+            *self.copy_end.lock() = None;
             let warning = format!("the clone failed: {}", error_chain(error));
             self.context
                 .shared
@@ -164,12 +164,12 @@ impl CloneRecipient {
         }
         // A busy donor is usable again shortly, so it is not avoided.
         if !error_chain(error).contains(DONOR_IS_BUSY) {
-            lock(&self.donor_failures).insert(donor, Instant::now());
+            self.donor_failures.lock().insert(donor, Instant::now());
         }
     }
 
     pub(super) fn on_cloned(&self, permit: GrantedClonePermit, accepted: Arc<GtidSet>) {
-        lock(&self.donor_failures).clear();
+        self.donor_failures.lock().clear();
         self.hold_until_caught_up(permit.sequence, accepted);
     }
 
@@ -194,7 +194,7 @@ impl CloneRecipient {
                 client.hold_until_caught_up(sequence, accepted).await;
                 // If the server already needs another clone, that one reports the cause.
                 if !matches!(context.phase(), MysqldLifecycleState::MustClone { .. }) {
-                    *lock(&copy_end) = None;
+                    *copy_end.lock() = None;
                     context.shared.clone_warning.send_replace(None);
                 }
             });

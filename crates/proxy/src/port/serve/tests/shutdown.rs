@@ -43,7 +43,7 @@ async fn stays_open(client: &mut TestClient) -> bool {
 }
 
 fn received_by(cluster: &TestCluster, node: u64) -> usize {
-    cluster.node(node).received.lock().unwrap().len()
+    cluster.node(node).received.lock().len()
 }
 
 #[tokio::test(start_paused = true)]
