@@ -40,7 +40,20 @@ spec:
         - name: quorate
           {{- include "quorate.container" . | nindent 10 }}
           resources: {{ toJson .Values.resources }}
+          # A StatefulSet cannot stop a single pod. A paused container keeps the config file that its node has generated in /tmp.
+          command:
+            - bash
+            - -c
+            - |
+              [ "$QUORATE_PAUSED" = true ] || exec quorate node --container --config /etc/quorate/node.toml
+              trap 'exit 0' TERM
+              echo "the annotation quorate/paused keeps this node stopped; delete the pod to start it"
+              sleep infinity & wait
           env:
+            # Kubernetes reads the annotation at each start of the container.
+            - name: QUORATE_PAUSED
+              valueFrom:
+                fieldRef: { fieldPath: "metadata.annotations['quorate/paused']" }
             - { name: QUORATE_NODES, value: {{ include "quorate.hosts" . | quote }} }
             - { name: QUORATE_EXTRA_CONFIG, value: {{ .Values.extraConfig | replace "$" "$$" | quote }} }
             - { name: MYSQL_DATABASE, value: {{ .Values.auth.database | replace "$" "$$" | quote }} }
