@@ -78,15 +78,15 @@ services:
   node1:
     <<: *node
     hostname: node1
-    volumes: ["node1:/var/lib/quorate", "secrets:/etc/quorate/secrets:ro", *init-scripts, /tmp]
+    volumes: ["node1:/var/lib/quorate", "secrets:/etc/quorate/secrets:ro", *init-scripts, "tmp1:/tmp"]
   node2:
     <<: *node
     hostname: node2
-    volumes: ["node2:/var/lib/quorate", "secrets:/etc/quorate/secrets:ro", *init-scripts, /tmp]
+    volumes: ["node2:/var/lib/quorate", "secrets:/etc/quorate/secrets:ro", *init-scripts, "tmp2:/tmp"]
   node3:
     <<: *node
     hostname: node3
-    volumes: ["node3:/var/lib/quorate", "secrets:/etc/quorate/secrets:ro", *init-scripts, /tmp]
+    volumes: ["node3:/var/lib/quorate", "secrets:/etc/quorate/secrets:ro", *init-scripts, "tmp3:/tmp"]
 
   # The address for applications.
   mysql:
@@ -185,6 +185,10 @@ volumes:
   node1:
   node2:
   node3:
+  # These keep the generated config files, which `docker compose run` needs while a node is stopped.
+  tmp1:
+  tmp2:
+  tmp3:
   backups:
   prometheus:
   grafana:
