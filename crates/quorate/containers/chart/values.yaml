@@ -72,6 +72,8 @@ backup:
   keep: "7"
   # For each container of the backups and of the restore. A trial restore runs a mysqld.
   resources: {}
+  # A Secret with copies of the nodes' keyring files, under any names. Restores and trial restores of encrypted tables need it.
+  keyringSecret: ""
   # A PersistentVolumeClaim for the backups. By default, the chart creates one.
   existingClaim: ""
   # Room for the backups that you keep, two more copies of the data, and the archive.

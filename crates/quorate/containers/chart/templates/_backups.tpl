@@ -2,19 +2,41 @@
 {{ .Values.backup.existingClaim | default (print .Release.Name "-backups") }}
 {{- end }}
 
-{{/* A container that runs a command on the backup volume. */}}
+{{/* A container that runs a command on the backup volume. With .keyringSecret in the context, it also gets the keyrings. */}}
 {{- define "quorate.backupContainer" -}}
 {{ include "quorate.container" . }}
 resources: {{ .Values.backup.resources | default dict | toJson }}
 env:
   - { name: QUORATE_ADDR, value: "{{ include "quorate.hosts" . | replace "," ":7013," }}:7013" }
   - { name: QUORATE_CERTS, value: /etc/quorate/secrets }
+  {{- if .keyringSecret }}
+  # A trial restore copies the keyring to TMPDIR, and keys must stay off the backup volume.
+  - { name: TMPDIR, value: /var/lib/quorate }
+  {{- else }}
   # A trial restore repeats the sorts of ALTER TABLE.
   - { name: TMPDIR, value: /var/backups/quorate }
+  {{- end }}
 volumeMounts:
   - { name: backups, mountPath: /var/backups/quorate }
   - { name: secrets, mountPath: /etc/quorate/secrets, readOnly: true }
   - { name: tmp, mountPath: /var/lib/quorate }
+{{- if .keyringSecret }}
+  - {{ include "quorate.keyringMount" . }}
+{{ include "quorate.keyringCommand" . }}
+{{- end }}
+{{- end }}
+
+{{/* Runs quorate with every file of backup.keyringSecret, whose names the chart does not know. */}}
+{{- define "quorate.keyringCommand" -}}
+command: [bash, -c, 'files=(/etc/quorate/keyrings/*); IFS=,; exec quorate "$@" --keyring "${files[*]}"', quorate]
+{{- end }}
+
+{{- define "quorate.keyringMount" -}}
+{ name: keyrings, mountPath: /etc/quorate/keyrings, readOnly: true }
+{{- end }}
+
+{{- define "quorate.keyringVolume" -}}
+{ name: keyrings, secret: { secretName: {{ quote .Values.backup.keyringSecret }}, defaultMode: 0440 } }
 {{- end }}
 
 {{- define "quorate.backupVolumes" -}}

@@ -36,6 +36,10 @@ spec:
       volumes: {{- include "quorate.backupVolumes" . | nindent 8 }}
 {{- $backup := dict "schedule" .Values.backup.schedule "retries" 6 "args" (list "backup" "create" $dir "--keep" $keep "--prune-if-full") }}
 {{- $verify := dict "schedule" (.Values.backup.verifySchedule | default "0 5 * * 0") "retries" 1 "args" (list "backup" "verify" $dir "--addr=$(QUORATE_ADDR)" "--certs=$(QUORATE_CERTS)") }}
+{{- with .Values.backup.keyringSecret }}
+{{- $_ := set $verify "keyringSecret" . }}
+{{- $_ := set $verify "args" (append $verify.args "--mysqld-option=--tmpdir=/var/backups/quorate") }}
+{{- end }}
 {{- range $name, $job := dict "backup" $backup "verify" $verify }}
 ---
 apiVersion: batch/v1
@@ -61,9 +65,12 @@ spec:
                 - { topologyKey: kubernetes.io/hostname, labelSelector: { matchLabels: {{ toJson $archiver }} } }
           containers:
             - name: {{ $name }}
-              {{- include "quorate.backupContainer" $ | nindent 14 }}
+              {{- include "quorate.backupContainer" (dict "Values" $.Values "Release" $.Release "keyringSecret" $job.keyringSecret) | nindent 14 }}
               args: {{ toJson $job.args }}
           volumes: {{- include "quorate.backupVolumes" $ | nindent 12 }}
+            {{- if $job.keyringSecret }}
+            - {{ include "quorate.keyringVolume" $ }}
+            {{- end }}
 {{- end }}
 {{- if not .Values.backup.existingClaim }}
 ---

@@ -31,6 +31,9 @@ spec:
         - name: restore
           {{- include "quorate.container" . | nindent 10 }}
           resources: {{ .Values.backup.resources | default dict | toJson }}
+          {{- if .Values.backup.keyringSecret }}
+          {{- include "quorate.keyringCommand" . | nindent 10 }}
+          {{- end }}
           args:
             - restore
             {{- if $restore.fromS3 }}
@@ -46,7 +49,13 @@ spec:
           volumeMounts:
             - { name: data, mountPath: /var/lib/quorate }
             - { name: backups, mountPath: /var/backups/quorate }
+            {{- if .Values.backup.keyringSecret }}
+            - {{ include "quorate.keyringMount" . }}
+            {{- end }}
       volumes:
+        {{- if .Values.backup.keyringSecret }}
+        - {{ include "quorate.keyringVolume" . }}
+        {{- end }}
         - { name: data, persistentVolumeClaim: { claimName: data-{{ .Release.Name }}-0 } }
         - { name: tmp, emptyDir: {} }
         - name: backups
