@@ -7,6 +7,7 @@
 
 mod compact;
 mod copy_detection;
+mod data_file;
 mod failure;
 mod flush;
 mod frame;
@@ -275,9 +276,6 @@ impl SledDisk {
     }
 
     /// Syncs sled and rewinds the journal, whose frames are no longer needed.
-    ///
-    /// Writes to sled must be synced soon. sled overwrites old data once it has relocated it, and
-    /// assumes that the relocated copy is durable, which is true only after this sync.
     fn sync_store(&mut self) -> Result<(), Error> {
         self.store.lock().sync()?;
         self.store_unsynced = false;

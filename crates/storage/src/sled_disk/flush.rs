@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread::JoinHandle;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -10,22 +11,62 @@ use super::failure::SledStoreError;
 use super::store::SledStore;
 use crate::{Error, Write};
 
-/// sled is synced whenever it has received this much. It reuses a segment of its file before the
-/// data that it moved out of there is durable, so it must not write a whole segment between syncs.
-const UNSYNCED_BYTES_MAX: u64 = 5 << 18;
+const FLUSHER_IS_ALIVE: &str = "the flusher thread returns the store's panics as errors";
+
+/// The writes of the journal frames up to a frame number.
+type FlushRequest = (Vec<Write>, u64);
 
 /// The sled store, and the background flush that may be using it. At most one flush runs at a time.
 #[derive(Debug)]
 pub(super) struct FlushingStore {
     store: Arc<Mutex<SledStore>>,
-    flush: Option<JoinHandle<Result<(), Error>>>,
+    flusher: Option<FlusherThread>,
+    flush: FlushState,
+}
+
+#[derive(Debug)]
+enum FlushState {
+    None,
+    Running,
+    Done(Result<(), Error>),
+}
+
+/// The thread that runs all flushes. It allocates most of sled's cache, and glibc keeps freed memory per thread, so a new
+/// thread for each flush would need that memory several times.
+#[derive(Debug)]
+struct FlusherThread {
+    requests: SyncSender<FlushRequest>,
+    results: Receiver<Result<(), Error>>,
+    handle: JoinHandle<()>,
+}
+
+impl FlusherThread {
+    fn spawn(store: Arc<Mutex<SledStore>>) -> std::io::Result<Self> {
+        let (requests, incoming) = sync_channel::<FlushRequest>(1);
+        let (outgoing, results) = sync_channel(1);
+        let thread = std::thread::Builder::new().name("log-flusher".into());
+        let handle = thread.spawn(move || {
+            for (writes, last_frame) in incoming {
+                let mut store = store.lock();
+                let written = write_frames(&mut store, writes, last_frame);
+                // The receiver outlives this thread.
+                let _ = outgoing.send(written.and_then(|()| store.sync()));
+            }
+        })?;
+        Ok(Self {
+            requests,
+            results,
+            handle,
+        })
+    }
 }
 
 impl FlushingStore {
     pub(super) fn new(store: SledStore) -> Self {
         Self {
             store: Arc::new(Mutex::new(store)),
-            flush: None,
+            flusher: None,
+            flush: FlushState::None,
         }
     }
 
@@ -36,34 +77,52 @@ impl FlushingStore {
     }
 
     /// Returns whether a flush is still working.
-    pub(super) fn is_busy(&self) -> bool {
-        let flush = self.flush.as_ref();
-        flush.is_some_and(|flush| !flush.is_finished())
+    pub(super) fn is_busy(&mut self) -> bool {
+        if let Some(flusher) = &self.flusher
+            && let Ok(result) = flusher.results.try_recv()
+        {
+            self.flush = FlushState::Done(result);
+        }
+        matches!(self.flush, FlushState::Running)
     }
 
     /// Starts to write and sync `writes`, which are those of the journal frames up to `last_frame`.
     /// The previous flush must be finished.
     pub(super) fn start_flush(&mut self, writes: Vec<Write>, last_frame: u64) -> Result<(), Error> {
-        assert!(self.flush.is_none(), "two flushes must not overlap");
-        let store = Arc::clone(&self.store);
-        let thread = std::thread::Builder::new().name("log-flusher".into());
-        let flush = thread.spawn(move || {
-            let mut store = store.lock();
-            write_frames(&mut store, writes, last_frame)?;
-            store.sync()
-        });
-        self.flush = Some(flush.map_err(|error| self.flush_error(error.into()))?);
+        assert!(
+            matches!(self.flush, FlushState::None),
+            "two flushes must not overlap"
+        );
+        let flusher = match self.flusher.take() {
+            Some(flusher) => flusher,
+            None => FlusherThread::spawn(Arc::clone(&self.store))
+                .map_err(|error| self.flush_error(error.into()))?,
+        };
+        let sent = self
+            .flusher
+            .insert(flusher)
+            .requests
+            .send((writes, last_frame));
+        sent.expect(FLUSHER_IS_ALIVE);
+        self.flush = FlushState::Running;
         Ok(())
     }
 
     /// Waits until the writes of the last flush are durable in sled. Returns false if no flush was
     /// started since the previous call.
     pub(super) fn finish_flush(&mut self) -> Result<bool, Error> {
-        match self.flush.take().map(JoinHandle::join) {
-            None => Ok(false),
-            Some(Ok(result)) => result.map(|()| true),
-            Some(Err(panic)) => std::panic::resume_unwind(panic),
-        }
+        let result = match std::mem::replace(&mut self.flush, FlushState::None) {
+            FlushState::None => return Ok(false),
+            FlushState::Running => {
+                let result = self
+                    .flusher
+                    .as_ref()
+                    .and_then(|flusher| flusher.results.recv().ok());
+                result.expect(FLUSHER_IS_ALIVE)
+            }
+            FlushState::Done(result) => result,
+        };
+        result.map(|()| true)
     }
 
     #[cfg(test)]
@@ -80,7 +139,10 @@ impl Drop for FlushingStore {
     /// Waits for the flush, so that the directory can be opened again. If the flush fails, the
     /// journal still has its writes.
     fn drop(&mut self) {
-        drop(self.flush.take().map(JoinHandle::join));
+        if let Some(flusher) = self.flusher.take() {
+            drop(flusher.requests);
+            drop(flusher.handle.join());
+        }
     }
 }
 
@@ -90,17 +152,7 @@ pub(super) fn write_frames(
     writes: Vec<Write>,
     last_frame: u64,
 ) -> Result<(), Error> {
-    let (mut slice, mut slice_bytes) = (Vec::new(), 0);
-    for write in writes {
-        if slice_bytes >= UNSYNCED_BYTES_MAX {
-            store.write(merge_writes(std::mem::take(&mut slice)))?;
-            store.sync()?;
-            slice_bytes = 0;
-        }
-        slice_bytes += write.bytes();
-        slice.push(write);
-    }
-    store.write(merge_writes(slice))?;
+    store.write(merge_writes(writes))?;
     store.set_journal_mark(last_frame)
 }
 

@@ -7,6 +7,7 @@
 use sled::transaction::TransactionError;
 use sled::{IVec, Transactional, Tree};
 
+use super::data_file::DataFile;
 use super::frame::VALUE_BYTES_MAX;
 
 /// No stored value begins like this, not even a truncated one.
@@ -18,6 +19,7 @@ const VALUES_PER_TRANSACTION: usize = (5 << 19) / VALUE_BYTES_MAX;
 pub(super) fn insert_large_values(
     tree: &Tree,
     values: Vec<([u8; 12], Vec<u8>)>,
+    file: &mut DataFile,
 ) -> sled::Result<()> {
     let values: Vec<_> = values
         .into_iter()
@@ -31,6 +33,7 @@ pub(super) fn insert_large_values(
             .iter()
             .map(|(key, value)| (*key, Some(value.clone())));
         apply_in_order(tree, &placeholders.chain(filled).collect::<Vec<_>>())?;
+        file.sync_if_written()?;
     }
     Ok(())
 }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use quorate_types::LogIndex;
 use sled::{Batch, Tree};
 
+use super::data_file::DataFile;
 use super::failure::SledStoreError;
 use super::frame::{self, PAYLOAD_BYTES_MAX, StoredValueKind, decode_value, encode_value};
 use super::records::apply_in_batches;
@@ -96,6 +97,7 @@ impl MetaTree {
         generations: &ChunkedMetadataVersions,
         key: RaftMetadataKey,
         value: &[u8],
+        file: &mut DataFile,
     ) -> Result<Option<u64>, SledStoreError> {
         if value.len() <= PAYLOAD_BYTES_MAX {
             return Ok(None);
@@ -108,7 +110,7 @@ impl MetaTree {
             .get(&key)
             .map_or(0, |generation| generation + 1);
         let pieces = frame::encode_pieces(value, |piece| piece_key(key, generation, piece));
-        apply_in_batches(&self.tree, pieces)?;
+        apply_in_batches(&self.tree, pieces, file)?;
         Ok(Some(generation))
     }
 

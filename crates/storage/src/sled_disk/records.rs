@@ -6,6 +6,7 @@ use bytes::Bytes;
 use quorate_types::LogIndex;
 use sled::{Batch, Tree};
 
+use super::data_file::DataFile;
 use super::failure::SledStoreError;
 use super::frame::{
     self, ChecksumVerifiedValue, Corruption, StoredValueKind, decode_value, parse_record_key,
@@ -14,8 +15,9 @@ use super::frame::{
 use super::large_values::{apply_in_order, insert_large_values, remove_placeholders};
 use crate::EncodedLogRecord;
 
-/// The size at which a write is split into several sled batches, which are applied in order.
-const BATCH_BYTES_MAX: usize = 1 << 20;
+/// The most values that one sled batch inserts or removes. Even for small values, sled may rewrite a large page for every
+/// few changes, and a batch must stay smaller than a segment (see [`DataFile`]).
+const BATCH_VALUES_MAX: usize = 64;
 /// The number of bytes read or written per extra sled lookup that is made only to trigger cache
 /// eviction.
 ///
@@ -47,21 +49,26 @@ impl LogRecordTree {
         Self { tree, packed }
     }
 
-    pub(super) fn insert(&self, records: &[EncodedLogRecord]) -> Result<(), SledStoreError> {
+    /// Returns the number of values in which the records were stored.
+    pub(super) fn insert(
+        &self,
+        records: &[EncodedLogRecord],
+        file: &mut DataFile,
+    ) -> Result<usize, SledStoreError> {
         let values = frame::encode_records(records, self.packed);
         let written: Vec<_> = values
             .iter()
             .map(|(key, value)| (*key, value.len()))
             .collect();
         if self.packed {
-            insert_large_values(&self.tree, values)?;
+            insert_large_values(&self.tree, values, file)?;
         } else {
-            apply_in_batches(&self.tree, values)?;
+            apply_in_batches(&self.tree, values, file)?;
         }
-        for (key, bytes) in written {
-            self.touch_cache(&key, bytes)?;
+        for (key, bytes) in &written {
+            self.touch_cache(key, *bytes)?;
         }
-        Ok(())
+        Ok(written.len())
     }
 
     /// Repeats lookups of a value that was just read or written, so that sled accounts for the
@@ -153,11 +160,31 @@ impl LogRecordTree {
         Ok(())
     }
 
-    /// Deletes up to `values_max` values whose records are all below `floor`. Returns whether more
+    /// Deletes about `values_max` values whose records are all below `floor`. Returns whether more
     /// may remain.
-    pub(super) fn sweep(&self, floor: LogIndex, values_max: usize) -> Result<bool, SledStoreError> {
+    pub(super) fn sweep(
+        &self,
+        floor: LogIndex,
+        values_max: usize,
+        file: &mut DataFile,
+    ) -> Result<bool, SledStoreError> {
+        for _ in 0..values_max.div_ceil(BATCH_VALUES_MAX) {
+            let has_more = self.sweep_batch(floor)?;
+            file.sync_if_written()?;
+            if !has_more {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    fn sweep_batch(&self, floor: LogIndex) -> Result<bool, SledStoreError> {
         let mut removals = Vec::new();
-        for entry in self.tree.range(..record_key(floor, 0)).take(values_max) {
+        for entry in self
+            .tree
+            .range(..record_key(floor, 0))
+            .take(BATCH_VALUES_MAX)
+        {
             let (key, value) = entry?;
             if last_index(&key, &value)? >= floor {
                 break;
@@ -166,7 +193,7 @@ impl LogRecordTree {
         }
         // In random order, sled would rewrite and merge more leaves.
         apply_in_order(&self.tree, &removals)?;
-        Ok(removals.len() == values_max)
+        Ok(removals.len() == BATCH_VALUES_MAX)
     }
 
     /// Removes the last record if a crash preserved only its first pieces. Such a record was never
@@ -286,19 +313,15 @@ fn last_index(key: &[u8], value: &[u8]) -> Result<LogIndex, SledStoreError> {
 pub(super) fn apply_in_batches<K: AsRef<[u8]>>(
     tree: &Tree,
     values: Vec<(K, Vec<u8>)>,
+    file: &mut DataFile,
 ) -> Result<(), SledStoreError> {
-    let mut batch = Batch::default();
-    let mut total_bytes = 0;
-    for (key, value) in values {
-        total_bytes += value.len();
-        batch.insert(key.as_ref(), value);
-        if total_bytes >= BATCH_BYTES_MAX {
-            tree.apply_batch(std::mem::take(&mut batch))?;
-            total_bytes = 0;
+    for values in values.chunks(BATCH_VALUES_MAX) {
+        let mut batch = Batch::default();
+        for (key, value) in values {
+            batch.insert(key.as_ref(), value.as_slice());
         }
-    }
-    if total_bytes > 0 {
         tree.apply_batch(batch)?;
+        file.sync_if_written()?;
     }
     Ok(())
 }

@@ -8,26 +8,23 @@ use std::sync::Arc;
 
 use quorate_types::LogIndex;
 
+use super::data_file::DataFile;
 use super::failure::{SledStoreError, catch_panic, names_os_error};
-use super::frame::VALUE_BYTES_MAX;
-use super::headroom::Headroom;
 use super::meta_tree::{ChunkedMetadataVersions, MetaTree, PurgeableTreeKind};
 use super::reader::{SharedSledTrees, SledStoreReader};
 use super::records::LogRecordTree;
-use super::{SledOptions, SyncMode, watermark};
+use super::{SledOptions, watermark};
 use crate::contents::{LogBounds, bounds_after};
 use crate::{EncodedLogRecord, Error, RaftMetadataKey, Write};
 
 /// sled's segment size, which is fixed when the database is created. sled keeps a page in its main
 /// file only if it is smaller than a quarter of this. Larger pages go to blob files, which it never
 /// syncs.
-const SEGMENT_BYTES: usize = 8 << 20;
-/// The number of purged values of the index that one sync deletes, so that a large purge never blocks a write.
-/// To keep up, a sync also deletes twice as many values as were added.
-const SWEPT_ACCEPTED_VALUES: usize = 256;
-/// The same for the log's large values, and the most that are deleted between two syncs of sled's file.
-/// sled rewrites about as many bytes as it deletes, and must not write a whole segment between syncs.
+pub(super) const SEGMENT_BYTES: usize = 8 << 20;
+/// The number of purged values that one sync deletes from the log and from the index, so that a large purge never
+/// blocks a write. To keep up, a sync also deletes twice as many values as were added.
 const SWEPT_LOG_VALUES: usize = 64;
+const SWEPT_ACCEPTED_VALUES: usize = 256;
 /// The number of syncs between two updates of the watermark file. sled's blob directory is checked
 /// at the same interval.
 const SYNCS_PER_WATERMARK: u64 = 256;
@@ -41,11 +38,7 @@ const SYNCS_PER_WATERMARK: u64 = 256;
 pub(super) struct SledStore {
     shared: Arc<SharedSledTrees>,
     generations: ChunkedMetadataVersions,
-    db: sled::Db,
-    /// A second handle to sled's data file, used to sync it.
-    file: File,
-    headroom: Option<Headroom>,
-    sync: SyncMode,
+    pub(super) file: DataFile,
     syncs: u64,
     /// The latest watermark that is stored both in sled and in the watermark file.
     watermark: u64,
@@ -95,8 +88,7 @@ impl SledStore {
     }
 
     fn try_open(dir: &Path, options: &SledOptions) -> Result<Self, SledStoreError> {
-        let path = dir.join("db");
-        clean_up_after_crash(dir, &path)?;
+        clean_up_after_crash(dir, &dir.join("db"))?;
         let db = sled::Config::new()
             .path(dir)
             .mode(sled::Mode::HighThroughput)
@@ -121,10 +113,7 @@ impl SledStore {
         let mut disk = Self {
             shared: Arc::new(shared),
             generations,
-            db,
-            file: File::options().read(true).write(true).open(&path)?,
-            headroom: options.reserve.clone().map(Headroom::new),
-            sync: options.sync,
+            file: DataFile::open(db, dir, options)?,
             syncs: 0,
             watermark,
             log_unswept: true,
@@ -136,7 +125,7 @@ impl SledStore {
         // Make the recovered data durable, including the directory entries, before anyone acts on
         // it.
         disk.sync_with_watermark()?;
-        disk.file.sync_all()?;
+        disk.file.sync_metadata()?;
         File::open(dir)?.sync_all()?;
         if let Some(parent) = dir.parent().filter(|parent| !parent.as_os_str().is_empty()) {
             File::open(parent)?.sync_all()?;
@@ -144,23 +133,9 @@ impl SledStore {
         Ok(disk)
     }
 
-    fn restore_headroom(&mut self) {
-        if let Some(headroom) = &mut self.headroom {
-            // The next writes may fit anyway, and report a full disk if they do not.
-            let _ = headroom.restore(&self.file, &self.shared.dir);
-        }
-    }
-
     fn try_write(&mut self, writes: Vec<Write>) -> Result<(), SledStoreError> {
-        self.restore_headroom();
+        self.file.restore_headroom();
         for write in writes {
-            match &write {
-                Write::Append(_) => {
-                    self.added_log_values += write.bytes() as usize / VALUE_BYTES_MAX
-                }
-                Write::PutAccepted(records) => self.added_accepted_values += records.len(),
-                _ => {}
-            }
             match write {
                 Write::Append(records) => self.append(&records)?,
                 Write::TruncateFrom(index) => self.shared.truncate_from(index)?,
@@ -170,6 +145,7 @@ impl SledStore {
                 Write::PurgeAcceptedTo(index) => self.purge_accepted_below(index.next())?,
                 Write::ClearAccepted => self.purge_accepted_below(LogIndex(u64::MAX))?,
             }
+            self.file.sync_if_written()?;
         }
         Ok(())
     }
@@ -180,18 +156,19 @@ impl SledStore {
         };
         let state = self.shared.state();
         if state.bounds.is_none() && first.index < state.log_floor {
-            self.sweep_log(state.log_floor, usize::MAX)?;
-            self.flush()?;
+            self.shared
+                .log
+                .sweep(state.log_floor, usize::MAX, &mut self.file)?;
             self.shared.set_floor(PurgeableTreeKind::Log, first.index)?;
         }
-        self.shared.log.insert(records)?;
+        self.added_log_values += self.shared.log.insert(records, &mut self.file)?;
         self.shared.publish_append(records);
         Ok(())
     }
 
     fn set_meta(&mut self, key: RaftMetadataKey, value: &[u8]) -> Result<(), SledStoreError> {
         let meta = &self.shared.meta_tree;
-        let generation = meta.put_pieces(&self.generations, key, value)?;
+        let generation = meta.put_pieces(&self.generations, key, value, &mut self.file)?;
         if generation.is_none() && !MetaTree::is_in_pieces(&self.generations, key) {
             return meta.publish(key, None, value);
         }
@@ -231,39 +208,29 @@ impl SledStore {
         if first < floor {
             // Delete the purged records before lowering the floor, or they would become visible
             // again.
-            while self.shared.accepted.sweep(floor, SWEPT_ACCEPTED_VALUES)? {}
+            self.shared
+                .accepted
+                .sweep(floor, usize::MAX, &mut self.file)?;
             self.shared.set_floor(PurgeableTreeKind::Accepted, first)?;
         }
-        self.shared.accepted.insert(records)
+        self.added_accepted_values += self.shared.accepted.insert(records, &mut self.file)?;
+        Ok(())
     }
 
     fn sweep_some(&mut self) -> Result<(), SledStoreError> {
-        let state = self.shared.state();
+        let (state, file) = (self.shared.state(), &mut self.file);
         let log_added = std::mem::take(&mut self.added_log_values);
         let accepted_added = std::mem::take(&mut self.added_accepted_values);
         if self.log_unswept {
-            let rounds = 1 + 2 * log_added / SWEPT_LOG_VALUES;
-            self.log_unswept = self.sweep_log(state.log_floor, rounds)?;
+            let values_max = SWEPT_LOG_VALUES + 2 * log_added;
+            self.log_unswept = self.shared.log.sweep(state.log_floor, values_max, file)?;
         }
         if self.accepted_unswept {
             let floor = state.accepted_floor;
             let values_max = SWEPT_ACCEPTED_VALUES + 2 * accepted_added;
-            self.accepted_unswept = self.shared.accepted.sweep(floor, values_max)?;
+            self.accepted_unswept = self.shared.accepted.sweep(floor, values_max, file)?;
         }
         Ok(())
-    }
-
-    /// Deletes purged values of the log, and syncs between the rounds. Returns whether more may remain.
-    fn sweep_log(&mut self, floor: LogIndex, rounds_max: usize) -> Result<bool, SledStoreError> {
-        for round in 0..rounds_max {
-            if round > 0 {
-                self.flush()?;
-            }
-            if !self.shared.log.sweep(floor, SWEPT_LOG_VALUES)? {
-                return Ok(false);
-            }
-        }
-        Ok(true)
     }
 
     fn try_sync(&mut self) -> Result<(), SledStoreError> {
@@ -273,23 +240,14 @@ impl SledStore {
             check_blobs(&self.shared.dir)?;
             return self.sync_with_watermark();
         }
-        self.flush()
-    }
-
-    fn flush(&mut self) -> Result<(), SledStoreError> {
-        self.db.flush()?;
-        self.restore_headroom();
-        if self.sync == SyncMode::Fdatasync {
-            self.file.sync_data()?;
-        }
-        Ok(())
+        Ok(self.file.sync()?)
     }
 
     /// Syncs sled with a new watermark, and then records that watermark in a file outside sled.
     fn sync_with_watermark(&mut self) -> Result<(), SledStoreError> {
         let watermark = self.watermark + 1;
         self.shared.meta_tree.set_watermark(watermark)?;
-        self.flush()?;
+        self.file.sync()?;
         match watermark::write(&self.shared.dir, watermark) {
             // The data is synced, and the previous file is still a correct lower bound.
             Err(error) if error.is_disk_full() => return Ok(()),

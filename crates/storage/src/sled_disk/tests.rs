@@ -86,9 +86,12 @@ fn sled_writes_a_bulk_load_about_once() {
 
 #[test]
 fn recovery_drops_the_placeholders_of_a_failed_insert() {
-    let db = sled::Config::new().temporary(true).open().unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let db = sled::open(dir.path()).unwrap();
+    let mut file =
+        data_file::DataFile::open(db.clone(), dir.path(), &SledOptions::default()).unwrap();
     let log = super::records::LogRecordTree::new((*db).clone(), true);
-    log.insert(&records(1..4, RECORD_BYTES)).unwrap();
+    log.insert(&records(1..4, RECORD_BYTES), &mut file).unwrap();
     for (index, piece) in [(3, 1), (3, 2), (4, 0)] {
         db.insert(
             frame::record_key(LogIndex(index), piece),
@@ -101,4 +104,24 @@ fn recovery_drops_the_placeholders_of_a_failed_insert() {
         log.bounds(LogIndex(0)).unwrap(),
         Some((LogIndex(1), LogIndex(2)))
     );
+}
+
+/// With more, sled could overwrite pages whose new copies are not durable.
+#[test]
+fn sled_writes_less_than_two_segments_between_syncs() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut disk = SledDisk::open(dir.path(), &SledOptions::default()).unwrap();
+    for (case, write) in [
+        ("append", Write::Append(records(1..1500, RECORD_BYTES))),
+        ("purge", Write::PurgeTo(LogIndex(1499))),
+        ("index", Write::PutAccepted(records(1..20_000, 500))),
+        ("clear", Write::ClearAccepted),
+        ("new index", Write::PutAccepted(records(1..2, 500))),
+        ("new log", Write::Append(records(1..2, RECORD_BYTES))),
+    ] {
+        disk.write(vec![write]).unwrap();
+        disk.sync().unwrap();
+        let bytes = disk.store.lock().file.largest_sync_bytes;
+        assert!(bytes < 2 * store::SEGMENT_BYTES as i64, "{case}: {bytes}");
+    }
 }
