@@ -409,6 +409,7 @@ impl<N: Net, H: Host> SettingsSynchronizer<N, H> {
             restarted_at.send_replace(Some(now() + crate::core::server::SERVER_RESPONSE_TIMEOUT));
             let is_restarted = session.restart_applier_if_needed(names).await;
             restarted_at.send_replace(Some(now()));
+            self.context.serving.views.accounts.on_reloaded();
             if is_restarted? {
                 tracing::info!("restarted the replication applier with the cluster's settings");
             }

@@ -1,7 +1,8 @@
 //! Determines whether a lookup of the local server's accounts is still valid.
 //!
-//! Every logged statement that is not a row change counts as a change of the accounts. A write to the grant tables takes
-//! effect only with `FLUSH PRIVILEGES`, which is such a statement.
+//! Every logged statement that is not a row change counts as a change of the accounts. A write to the grant tables normally
+//! takes effect with `FLUSH PRIVILEGES`, which is such a statement. mysqld also reloads them without logging anything, as
+//! after a failed account statement, so a lookup expires after a second in any case.
 
 use parking_lot::Mutex;
 use quorate_proxy::AccountsVersion;
