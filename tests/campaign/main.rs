@@ -9,6 +9,7 @@ mod availability;
 mod checks;
 mod clones;
 mod convergence;
+mod event_states;
 mod expected_schema;
 mod faults;
 mod following;

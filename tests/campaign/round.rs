@@ -8,6 +8,7 @@ use tokio::time::Instant;
 use crate::checks::Violation;
 use crate::clones::CloneAudit;
 use crate::convergence;
+use crate::event_states::DormantEvents;
 use crate::load::{BaseLoad, LoadLevel};
 use crate::recovery::check_logs_for_bugs;
 use crate::round_plan::RoundPlan;
@@ -44,8 +45,15 @@ impl ChaosTest {
         }
         self.retry_on_port(async |sql| workload_set.create_tables(sql).await)
             .await?;
+        let events = DormantEvents::for_round(number, &self.cluster);
+        self.retry_as_root(async |root| events.set_states(root).await)
+            .await?;
         let clients = self.start_clients(plan, &mut workload_set);
-        let checked = self.inject_and_check(plan, &workload_set, clients).await;
+        let mut checked = self.inject_and_check(plan, &workload_set, clients).await;
+        if checked.is_ok() {
+            let check = async |root: &mut SqlClient| events.check(root, &self.cluster).await;
+            checked = self.retry_as_root(check).await;
+        }
         // The logs often name the cause of another violation, so all are reported together.
         let clones = audit.check(&self.cluster, &self.faults.clone_causes);
         let clones = clones.map(|count| self.explained_clones += count);

@@ -168,7 +168,7 @@ fn strip_default_collations(table: &str) -> String {
     text
 }
 
-/// Removes an event's enabled state. Events are disabled on replicas.
+/// Removes an event's enabled state. Events are disabled on replicas, so `event_states` checks it.
 fn strip_event_state(event: &str) -> String {
     let mut text = event.to_owned();
     for state in [

@@ -158,3 +158,4 @@ pub const MARKER_WRITE_FAILED: &str = "write the marker";
 // Certificates.
 pub const CERTIFICATES_RELOADED: &str = "reloaded TLS certificates";
 pub const CERTIFICATES_NOT_RELOADED: &str = "failed to reload TLS certificates";
+pub const NO_EVENT_RECORD: &str = "had no current record of the disabled scheduled events";

@@ -56,6 +56,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
             tracing::info!(count, ?disabled, "enabled the scheduled events");
             if !previous.is_complete {
                 let text = "had no current record of the disabled scheduled events: check which ones are enabled now";
+                tracing::info!("{text}");
                 self.context.recent.record(text.to_owned());
             }
         }
