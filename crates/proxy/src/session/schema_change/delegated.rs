@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quorate_mysql_wire::ServerError;
 use quorate_types::{NodeId, Role};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::change::wait_for_kill;
 use super::client_query;
@@ -113,6 +113,7 @@ async fn forward_kills(
     let kill = state.status.query_payload(format!("KILL QUERY {copy_id}"));
     // After a switchover, a `KILL` finds this connection in place of the original.
     let (mut substitute, mut is_killed) = (None, false);
+    let mut next_login = Instant::now();
     while !is_done.load(Ordering::Relaxed) {
         if is_killed {
             if let Some(mut killer) = open_copy(proxy, account, state, primary).await {
@@ -131,6 +132,9 @@ async fn forward_kills(
         let lost = server.served_by;
         is_killed = state.migration_blocker().is_some() || is_primary_alive(proxy, lost).await;
         if !is_killed {
+            // A `KILL` during the login is lost, so only repeated attempts wait.
+            sleep_until(next_login).await;
+            next_login = Instant::now() + RETRY_DELAY;
             let relogin = Relogin::new(proxy, &port, account);
             let Ok(credential) = relogin.credential() else {
                 return;
@@ -138,10 +142,6 @@ async fn forward_kills(
             substitute = Box::pin(relogin.connect(account.peer, None, &credential, state))
                 .await
                 .ok();
-            // A `KILL QUERY` has no effect on an idle connection.
-            if substitute.is_none() {
-                sleep(RETRY_DELAY).await;
-            }
         }
     }
 }
