@@ -167,7 +167,9 @@ async fn read_journal() -> anyhow::Result<String> {
     command.args(JOURNAL_ARGS).stdin(Stdio::null());
     let output = tokio::time::timeout(JOURNAL_TIMEOUT, command.kill_on_drop(true).output()).await;
     let output = output.context("journalctl timed out")?;
-    let output = output.context("the config has no `log.file`, and journalctl failed to start")?;
+    let output = output.context(
+        "the config has no `log.file`, and journalctl failed to start. For a container, add the output of \
+         `docker compose logs` or `kubectl logs`")?;
     ensure!(
         output.status.success() && !output.stdout.is_empty(),
         "the config has no `log.file`, and the journal has no entries of the unit `quorate` that \
