@@ -6,12 +6,17 @@ use std::path::{Path, PathBuf};
 use super::headroom::Headroom;
 use super::{SledOptions, SyncMode};
 
+/// sled's segment size, which is fixed when the database is created. sled keeps a page in its main
+/// file only if it is smaller than a quarter of this. Larger pages go to blob files, which it never
+/// syncs.
+pub(super) const SEGMENT_BYTES: usize = 8 << 20;
+
 /// A second handle to sled's data file.
 ///
-/// sled writes to the file whenever its buffer holds a full segment, and takes that data for durable. Two segments
-/// later, it may overwrite the older copies of those pages. How much it writes cannot be predicted, because each change
-/// of a page can also relocate another one. So every batch of changes must be smaller than a segment, and must be
-/// followed by [`Self::sync_if_written`].
+/// sled takes written data for durable, and records its end in the header of each new segment. It then reuses the space of
+/// older copies, and its recovery no longer looks for torn writes in the segments before that end. So only the last
+/// written segment may be unsynced when the next one begins. The amount that sled writes cannot be predicted, because each
+/// change of a page can also relocate another one, so [`Self::run_batch`] measures it.
 #[derive(Debug)]
 pub(super) struct DataFile {
     db: sled::Db,
@@ -21,9 +26,9 @@ pub(super) struct DataFile {
     mode: SyncMode,
     /// The amount of sled's output that is synced, as an offset in its log.
     synced_offset: i64,
-    /// The most bytes that sled has written between two syncs.
+    /// The number of bytes that each sync has covered.
     #[cfg(test)]
-    pub(super) largest_sync_bytes: i64,
+    pub(super) sync_sizes: Vec<i64>,
 }
 
 impl DataFile {
@@ -40,7 +45,7 @@ impl DataFile {
             headroom: options.reserve.clone().map(Headroom::new),
             mode: options.sync,
             #[cfg(test)]
-            largest_sync_bytes: 0,
+            sync_sizes: Vec::new(),
         })
     }
 
@@ -53,16 +58,27 @@ impl DataFile {
             self.file.sync_data()?;
         }
         #[cfg(test)]
-        {
-            self.largest_sync_bytes = self.largest_sync_bytes.max(offset - self.synced_offset);
-        }
+        self.sync_sizes.push(offset - self.synced_offset);
         self.synced_offset = offset;
         Ok(())
     }
 
-    /// Syncs if sled has written to the file since the last sync.
-    pub(super) fn sync_if_written(&mut self) -> sled::Result<()> {
-        match written_offset(&self.db) > self.synced_offset {
+    /// Runs one atomic batch or transaction of sled. It may have any size, because sled counts none of it as written until
+    /// it ends.
+    pub(super) fn run_batch<T, E: From<sled::Error>>(
+        &mut self,
+        batch: impl FnOnce() -> Result<T, E>,
+    ) -> Result<T, E> {
+        self.sync_if_in_new_segment()?;
+        let result = batch()?;
+        self.sync_if_in_new_segment()?;
+        Ok(result)
+    }
+
+    fn sync_if_in_new_segment(&mut self) -> sled::Result<()> {
+        self.db.flush()?;
+        let segment = |offset: i64| offset / SEGMENT_BYTES as i64;
+        match segment(written_offset(&self.db)) > segment(self.synced_offset) {
             true => self.sync(),
             false => Ok(()),
         }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, sync_channel};
 use std::thread::JoinHandle;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -78,10 +78,11 @@ impl FlushingStore {
 
     /// Returns whether a flush is still working.
     pub(super) fn is_busy(&mut self) -> bool {
-        if let Some(flusher) = &self.flusher
-            && let Ok(result) = flusher.results.try_recv()
-        {
-            self.flush = FlushState::Done(result);
+        if let Some(flusher) = &self.flusher {
+            match flusher.results.try_recv() {
+                Ok(result) => self.flush = FlushState::Done(result),
+                Err(error) => assert_eq!(error, TryRecvError::Empty, "{FLUSHER_IS_ALIVE}"),
+            }
         }
         matches!(self.flush, FlushState::Running)
     }

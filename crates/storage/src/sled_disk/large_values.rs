@@ -32,8 +32,8 @@ pub(super) fn insert_large_values(
         let filled = values
             .iter()
             .map(|(key, value)| (*key, Some(value.clone())));
-        apply_in_order(tree, &placeholders.chain(filled).collect::<Vec<_>>())?;
-        file.sync_if_written()?;
+        let writes: Vec<_> = placeholders.chain(filled).collect();
+        file.run_batch(|| apply_in_order(tree, &writes))?;
     }
     Ok(())
 }

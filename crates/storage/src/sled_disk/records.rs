@@ -15,9 +15,11 @@ use super::frame::{
 use super::large_values::{apply_in_order, insert_large_values, remove_placeholders};
 use crate::EncodedLogRecord;
 
-/// The most values that one sled batch inserts or removes. Even for small values, sled may rewrite a large page for every
-/// few changes, and a batch must stay smaller than a segment (see [`DataFile`]).
-const BATCH_VALUES_MAX: usize = 64;
+/// The size at which a write is split into several sled batches, which are applied in order.
+const BATCH_BYTES_MAX: usize = 1 << 20;
+/// The most values that one transaction deletes, from a packed tree and from one with small values. It blocks all readers.
+const SWEPT_PACKED_VALUES_MAX: usize = 64;
+const SWEPT_SMALL_VALUES_MAX: usize = 1024;
 /// The number of bytes read or written per extra sled lookup that is made only to trigger cache
 /// eviction.
 ///
@@ -168,23 +170,21 @@ impl LogRecordTree {
         values_max: usize,
         file: &mut DataFile,
     ) -> Result<bool, SledStoreError> {
-        for _ in 0..values_max.div_ceil(BATCH_VALUES_MAX) {
-            let has_more = self.sweep_batch(floor)?;
-            file.sync_if_written()?;
-            if !has_more {
+        let batch_values = values_max.min(match self.packed {
+            true => SWEPT_PACKED_VALUES_MAX,
+            false => SWEPT_SMALL_VALUES_MAX,
+        });
+        for _ in 0..values_max.div_ceil(batch_values) {
+            if !file.run_batch(|| self.sweep_batch(floor, batch_values))? {
                 return Ok(false);
             }
         }
         Ok(true)
     }
 
-    fn sweep_batch(&self, floor: LogIndex) -> Result<bool, SledStoreError> {
+    fn sweep_batch(&self, floor: LogIndex, values_max: usize) -> Result<bool, SledStoreError> {
         let mut removals = Vec::new();
-        for entry in self
-            .tree
-            .range(..record_key(floor, 0))
-            .take(BATCH_VALUES_MAX)
-        {
+        for entry in self.tree.range(..record_key(floor, 0)).take(values_max) {
             let (key, value) = entry?;
             if last_index(&key, &value)? >= floor {
                 break;
@@ -193,7 +193,7 @@ impl LogRecordTree {
         }
         // In random order, sled would rewrite and merge more leaves.
         apply_in_order(&self.tree, &removals)?;
-        Ok(removals.len() == BATCH_VALUES_MAX)
+        Ok(removals.len() == values_max)
     }
 
     /// Removes the last record if a crash preserved only its first pieces. Such a record was never
@@ -315,13 +315,18 @@ pub(super) fn apply_in_batches<K: AsRef<[u8]>>(
     values: Vec<(K, Vec<u8>)>,
     file: &mut DataFile,
 ) -> Result<(), SledStoreError> {
-    for values in values.chunks(BATCH_VALUES_MAX) {
-        let mut batch = Batch::default();
-        for (key, value) in values {
-            batch.insert(key.as_ref(), value.as_slice());
+    let mut batch = Batch::default();
+    let mut total_bytes = 0;
+    for (key, value) in values {
+        total_bytes += value.len();
+        batch.insert(key.as_ref(), value);
+        if total_bytes >= BATCH_BYTES_MAX {
+            file.run_batch(|| tree.apply_batch(std::mem::take(&mut batch)))?;
+            total_bytes = 0;
         }
-        tree.apply_batch(batch)?;
-        file.sync_if_written()?;
+    }
+    if total_bytes > 0 {
+        file.run_batch(|| tree.apply_batch(batch))?;
     }
     Ok(())
 }

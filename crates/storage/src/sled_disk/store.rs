@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use quorate_types::LogIndex;
 
-use super::data_file::DataFile;
+use super::data_file::{DataFile, SEGMENT_BYTES};
 use super::failure::{SledStoreError, catch_panic, names_os_error};
 use super::meta_tree::{ChunkedMetadataVersions, MetaTree, PurgeableTreeKind};
 use super::reader::{SharedSledTrees, SledStoreReader};
@@ -17,10 +17,6 @@ use super::{SledOptions, watermark};
 use crate::contents::{LogBounds, bounds_after};
 use crate::{EncodedLogRecord, Error, RaftMetadataKey, Write};
 
-/// sled's segment size, which is fixed when the database is created. sled keeps a page in its main
-/// file only if it is smaller than a quarter of this. Larger pages go to blob files, which it never
-/// syncs.
-pub(super) const SEGMENT_BYTES: usize = 8 << 20;
 /// The number of purged values that one sync deletes from the log and from the index, so that a large purge never
 /// blocks a write. To keep up, a sync also deletes twice as many values as were added.
 const SWEPT_LOG_VALUES: usize = 64;
@@ -138,14 +134,15 @@ impl SledStore {
         for write in writes {
             match write {
                 Write::Append(records) => self.append(&records)?,
-                Write::TruncateFrom(index) => self.shared.truncate_from(index)?,
+                Write::TruncateFrom(index) => {
+                    self.file.run_batch(|| self.shared.truncate_from(index))?
+                }
                 Write::PurgeTo(index) => self.purge_log_to(index)?,
                 Write::SetMeta(key, value) => self.set_meta(key, &value)?,
                 Write::PutAccepted(records) => self.put_accepted(&records)?,
                 Write::PurgeAcceptedTo(index) => self.purge_accepted_below(index.next())?,
                 Write::ClearAccepted => self.purge_accepted_below(LogIndex(u64::MAX))?,
             }
-            self.file.sync_if_written()?;
         }
         Ok(())
     }
@@ -173,7 +170,8 @@ impl SledStore {
             return meta.publish(key, None, value);
         }
         self.shared.publish_pieces(key, generation, value)?;
-        meta.drop_old_pieces(&mut self.generations, key, generation)
+        self.file
+            .run_batch(|| meta.drop_old_pieces(&mut self.generations, key, generation))
     }
 
     fn purge_log_to(&mut self, index: LogIndex) -> Result<(), SledStoreError> {

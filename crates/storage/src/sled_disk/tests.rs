@@ -106,9 +106,9 @@ fn recovery_drops_the_placeholders_of_a_failed_insert() {
     );
 }
 
-/// With more, sled could overwrite pages whose new copies are not durable.
 #[test]
-fn sled_writes_less_than_two_segments_between_syncs() {
+fn large_writes_are_synced_once_per_segment() {
+    const SEGMENT: i64 = data_file::SEGMENT_BYTES as i64;
     let dir = tempfile::tempdir().unwrap();
     let mut disk = SledDisk::open(dir.path(), &SledOptions::default()).unwrap();
     for (case, write) in [
@@ -121,7 +121,14 @@ fn sled_writes_less_than_two_segments_between_syncs() {
     ] {
         disk.write(vec![write]).unwrap();
         disk.sync().unwrap();
-        let bytes = disk.store.lock().file.largest_sync_bytes;
-        assert!(bytes < 2 * store::SEGMENT_BYTES as i64, "{case}: {bytes}");
+        let sizes = std::mem::take(&mut disk.store.lock().file.sync_sizes);
+        // A sync follows the batch that reaches the next segment.
+        assert!(
+            sizes.iter().all(|bytes| *bytes < 2 * SEGMENT),
+            "{case}: {sizes:?}"
+        );
+        // The others are those of the opening, of the last segment, and of the caller.
+        let syncs_max = sizes.iter().sum::<i64>() / SEGMENT + 3;
+        assert!(sizes.len() as i64 <= syncs_max, "{case}: {sizes:?}");
     }
 }
