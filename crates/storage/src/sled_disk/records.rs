@@ -17,9 +17,10 @@ use crate::EncodedLogRecord;
 
 /// The size at which a write is split into several sled batches, which are applied in order.
 const BATCH_BYTES_MAX: usize = 1 << 20;
-/// The most values that one transaction deletes, from a packed tree and from one with small values. It blocks all readers.
+/// The most values in one batch. It blocks all readers, and the pages that it relocates must fit into the headroom.
+const BATCH_VALUES_MAX: usize = 256;
+/// The same for deletions from a packed tree, whose leaves are larger.
 const SWEPT_PACKED_VALUES_MAX: usize = 64;
-const SWEPT_SMALL_VALUES_MAX: usize = 1024;
 /// The number of bytes read or written per extra sled lookup that is made only to trigger cache
 /// eviction.
 ///
@@ -172,7 +173,7 @@ impl LogRecordTree {
     ) -> Result<bool, SledStoreError> {
         let batch_values = values_max.min(match self.packed {
             true => SWEPT_PACKED_VALUES_MAX,
-            false => SWEPT_SMALL_VALUES_MAX,
+            false => BATCH_VALUES_MAX,
         });
         for _ in 0..values_max.div_ceil(batch_values) {
             if !file.run_batch(|| self.sweep_batch(floor, batch_values))? {
@@ -198,15 +199,15 @@ impl LogRecordTree {
 
     /// Removes the last record if a crash preserved only its first pieces. Such a record was never
     /// synced.
-    pub(super) fn drop_partial_tail(&self) -> Result<(), SledStoreError> {
-        remove_placeholders(&self.tree)?;
+    pub(super) fn drop_partial_tail(&self, file: &mut DataFile) -> Result<(), SledStoreError> {
+        file.run_batch(|| remove_placeholders(&self.tree))?;
         let Some((key, value)) = self.tree.last()? else {
             return Ok(());
         };
         let (index, piece) = parse_record_key(&key)?;
         let frame = decode_value(&key, &value)?;
         if frame.kind == StoredValueKind::Piece && piece.checked_add(1) != Some(frame.count) {
-            self.truncate_from(index)?;
+            file.run_batch(|| self.truncate_from(index))?;
         }
         Ok(())
     }
@@ -316,16 +317,17 @@ pub(super) fn apply_in_batches<K: AsRef<[u8]>>(
     file: &mut DataFile,
 ) -> Result<(), SledStoreError> {
     let mut batch = Batch::default();
-    let mut total_bytes = 0;
+    let (mut count, mut total_bytes) = (0, 0);
     for (key, value) in values {
+        count += 1;
         total_bytes += value.len();
         batch.insert(key.as_ref(), value);
-        if total_bytes >= BATCH_BYTES_MAX {
+        if count == BATCH_VALUES_MAX || total_bytes >= BATCH_BYTES_MAX {
             file.run_batch(|| tree.apply_batch(std::mem::take(&mut batch)))?;
-            total_bytes = 0;
+            (count, total_bytes) = (0, 0);
         }
     }
-    if total_bytes > 0 {
+    if count > 0 {
         file.run_batch(|| tree.apply_batch(batch))?;
     }
     Ok(())

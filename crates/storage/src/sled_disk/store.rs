@@ -96,20 +96,21 @@ impl SledStore {
         let log = LogRecordTree::new(db.open_tree("log")?, true);
         let accepted = LogRecordTree::new(db.open_tree("accepted")?, false);
         let meta = MetaTree::new(db.open_tree("meta")?);
-        let generations = meta.recover()?;
+        let mut file = DataFile::open(db, dir, options)?;
+        let generations = file.run_batch(|| meta.recover())?;
         let watermark = meta.watermark()?;
         if watermark < watermark::read(dir)? {
             return Err(SledStoreError::Corrupt(
                 "data that was synced earlier is missing from the sled database",
             ));
         }
-        log.drop_partial_tail()?;
-        accepted.drop_partial_tail()?;
+        log.drop_partial_tail(&mut file)?;
+        accepted.drop_partial_tail(&mut file)?;
         let shared = SharedSledTrees::open(dir.to_path_buf(), log, accepted, meta)?;
         let mut disk = Self {
             shared: Arc::new(shared),
             generations,
-            file: DataFile::open(db, dir, options)?,
+            file,
             syncs: 0,
             watermark,
             log_unswept: true,

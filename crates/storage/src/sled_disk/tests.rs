@@ -99,7 +99,7 @@ fn recovery_drops_the_placeholders_of_a_failed_insert() {
         )
         .unwrap();
     }
-    log.drop_partial_tail().unwrap();
+    log.drop_partial_tail(&mut file).unwrap();
     assert_eq!(
         log.bounds(LogIndex(0)).unwrap(),
         Some((LogIndex(1), LogIndex(2)))
