@@ -7,6 +7,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use parking_lot::Mutex;
+
 use crate::files::replace::{ignore_not_found, replace_file, with_suffix};
 
 /// The file that requests retention of a data directory. It holds the time of the request, in Unix
@@ -14,6 +16,10 @@ use crate::files::replace::{ignore_not_found, replace_file, with_suffix};
 const REQUEST_FILE: &str = "quorate-retain";
 /// A retained directory must leave a tenth of the file system free, or this much if that is less.
 const RESERVE_BYTES_MAX: u64 = 10 << 30;
+
+/// Serializes the changes of the retained directory. Otherwise the periodic check could see an earlier one half deleted,
+/// and delete its successor.
+static CHANGE_LOCK: Mutex<()> = Mutex::new(());
 
 #[derive(Debug, thiserror::Error)]
 pub enum RetainDatadirError {
@@ -63,6 +69,7 @@ impl RetainedDatadir {
     /// # Errors
     /// If the disk has no room for both the current data and a clone, or cannot be written.
     pub fn request(&self, now_ms: u64) -> Result<(), RetainDatadirError> {
+        let _lock = CHANGE_LOCK.lock();
         self.request_with(now_ms, self.disk_space()?)
     }
 
@@ -90,6 +97,7 @@ impl RetainedDatadir {
     /// Moves `replaced` into place if its retention was requested. It supersedes an earlier retained directory.
     pub(super) fn keep_if_requested(&self, replaced: &Path) -> io::Result<()> {
         if replaced.join(REQUEST_FILE).is_file() {
+            let _lock = CHANGE_LOCK.lock();
             self.remove()?;
             std::fs::rename(replaced, self.path())?;
             tracing::info!(path = %self.path().display(), "kept the replaced data directory");
@@ -106,6 +114,7 @@ impl RetainedDatadir {
         now_ms: u64,
         age_max: Duration,
     ) -> io::Result<Option<DatadirRemovalReason>> {
+        let _lock = CHANGE_LOCK.lock();
         match self.path().is_dir() {
             true => self.remove_if_due_with(now_ms, age_max, self.disk_space()?),
             false => Ok(None),
@@ -210,6 +219,26 @@ mod tests {
         assert!(retained.path().is_dir());
         retained.request_with(0, free(500)).unwrap();
         assert!(!retained.path().exists());
+    }
+
+    #[test]
+    fn periodic_check_spares_a_copy_that_replaces_another() {
+        let dir = tempfile::tempdir().unwrap();
+        let retained = with_earlier_copy(dir.path());
+        std::thread::scope(|scope| {
+            let replacing = scope.spawn(|| {
+                for _ in 0..50 {
+                    std::fs::create_dir_all(&retained.datadir).unwrap();
+                    std::fs::write(retained.datadir.join(REQUEST_FILE), DAY_MS.to_string())
+                        .unwrap();
+                    retained.keep_if_requested(&retained.datadir).unwrap();
+                }
+            });
+            while !replacing.is_finished() {
+                let removed = retained.remove_if_due(DAY_MS, DAY).unwrap();
+                assert_ne!(removed, Some(DatadirRemovalReason::Expired));
+            }
+        });
     }
 
     #[test]
