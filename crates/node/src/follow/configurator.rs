@@ -256,8 +256,9 @@ impl<'a, N: Net, H: Host> ExternalReplicationConfigurator<'a, N, H> {
             }
             _ if is_same_writer && has_stopped && self.started_at.elapsed() >= RESTART_INTERVAL => {
                 session.verify_semi_sync_source().await?;
-                session.reload_accounts().await?;
+                let reloaded = session.reload_accounts().await;
                 self.context.serving.views.accounts.on_reloaded();
+                reloaded?;
                 session
                     .override_for_source(&self.cluster_settings())
                     .await?;

@@ -56,6 +56,9 @@ pub async fn fetch_document(io: BoxIo, at: &Endpoint, path: &str) -> Result<Byte
         let request = Request::get(path).header("host", at.to_string());
         let read = |response: Response<Incoming>| async {
             let status = response.status();
+            if status != StatusCode::OK {
+                return Ok((status, Bytes::new()));
+            }
             let body = Limited::new(response.into_body(), DOCUMENT_BYTES_MAX);
             body.collect().await.map(|body| (status, body.to_bytes()))
         };
