@@ -18,7 +18,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// List past failovers, switchovers, membership changes and warnings.
 ///
-/// Each failover has its cause and its write pause. The node adds the events that it has missed from the nodes that it can reach.
+/// Each failover has its cause and its write pause. The node collects the failovers, requests and warnings that it has missed
+/// from the nodes that it can reach.
 #[derive(Debug, clap::Args)]
 pub(crate) struct HistoryArgs {
     /// How far to look back, such as 12h or 90d.

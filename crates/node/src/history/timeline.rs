@@ -181,15 +181,17 @@ impl EventTimeline {
             at,
         } = self.changes.pop_front()?;
         let took_over = format!("node {to} took over from node {from}");
-        let old_state = describe_role(view.nodes.get(&from).map_or(Role::Down, |node| node.role));
+        let old_role = view.nodes.get(&from).map_or(Role::Down, |node| node.role);
         let (kind, text) = match switchover_epochs.contains(&last_epoch) {
             true => (
                 HistoryEventKind::Switchover,
                 format!("{took_over} in a planned switchover"),
             ),
+            // The role is outdated, or from a later change.
+            false if old_role == Role::Primary => (HistoryEventKind::Failover, took_over),
             false => (
                 HistoryEventKind::Failover,
-                format!("{took_over}, which {old_state}"),
+                format!("{took_over}, which {}", describe_role(old_role)),
             ),
         };
         Some((
@@ -367,7 +369,10 @@ mod tests {
             };
             let now = start + Duration::from_millis(100) * tenth;
             let change = timeline.next_primary_change(&view, &epochs[..2], now);
-            kinds.extend(change.map(|(event, _)| event.kind));
+            if let Some((event, _)) = change {
+                assert!(!event.what.contains(describe_role(Role::Primary)));
+                kinds.push(event.kind);
+            }
         }
         let expected = [
             HistoryEventKind::Switchover,

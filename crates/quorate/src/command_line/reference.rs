@@ -150,13 +150,18 @@ fn describe(arg: &Arg) -> String {
     let help = arg.get_long_help().or(arg.get_help()).unwrap().to_string();
     let mut parts = vec![escape(&sentence(&help))];
     if arg.get_action().takes_values() {
+        let mut names = Vec::new();
         for value in arg.get_possible_values() {
-            let help = value.get_help().map(|help| sentence(&help.to_string()));
-            let help = escape(&help.unwrap_or_default());
-            parts.push(match help.is_empty() {
-                true => format!("Can be `{}`.", value.get_name()),
-                false => format!("`{}`: {help}", value.get_name()),
-            });
+            let name = format!("`{}`", value.get_name());
+            match value.get_help() {
+                Some(help) => {
+                    parts.push(format!("{name}: {}", escape(&sentence(&help.to_string()))))
+                }
+                None => names.push(name),
+            }
+        }
+        if !names.is_empty() {
+            parts.push(format!("Values: {}.", names.join(", ")));
         }
         let defaults = arg
             .get_default_values()

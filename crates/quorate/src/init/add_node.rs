@@ -32,7 +32,7 @@ const NEEDS_INIT_DIR: &str =
 
 /// Add a node to a running cluster, or replace a lost one.
 ///
-/// Run this in the directory of `quorate init`. The command writes the node's files with the settings of a running node,
+/// Run this in the directory of `quorate init`. The command writes the node's files with the settings of the primary,
 /// and prints how to start it. The node becomes a voter once it has caught up, and the other nodes need no change.
 #[derive(Debug, clap::Args)]
 pub(crate) struct AddNodeArgs {
@@ -262,8 +262,9 @@ impl NodeAddition {
          sudo install -o mysql -g mysql -m 600 {name}/* /etc/quorate/ && rm -r {name}\n  \
          sudo systemctl enable --now quorate\n"
         );
+        // A member may be new too, if an earlier run failed after registering it.
+        text += "\nIf the host is new, update your connection strings or load balancer, prometheus.yml, backup.env and proxy.toml.\n";
         if !self.is_member {
-            text += "\nUpdate the hosts in your connection strings or load balancer, in prometheus.yml and in backup.env.\n";
             let voters = 1 + members
                 .iter()
                 .filter(|(id, member)| {

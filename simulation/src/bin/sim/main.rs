@@ -459,7 +459,7 @@ fn run_scenario(name: &str, seed: u64, mutation: Option<String>) -> anyhow::Resu
 
 fn find_scenario(name: &str) -> anyhow::Result<&'static Scenario> {
     scenarios::find(name).with_context(|| {
-        format!("unknown scenario `{name}`; `sim scenario list` prints the valid names")
+        format!("unknown scenario `{name}`; `scenario list` prints the valid names")
     })
 }
 
