@@ -1,7 +1,8 @@
 //! Benchmarks that compare Quorate with MySQL's built-in replication.
 //!
 //! The `versus` binary starts three servers per system on this machine, runs sysbench against each
-//! system, and prints throughput and latency. The `scale` binary measures Quorate alone, with many
+//! system, and prints throughput and latency, or what clients notice of a fault.
+//! The `scale` binary measures Quorate alone, with many
 //! connections, many tables or a large log. See docs/develop/performance.md for results.
 //!
 //! # Invariants
@@ -15,11 +16,14 @@ mod chart;
 mod counts;
 mod cpu_groups;
 mod cpu_time;
+mod fault_clients;
+mod faults;
 mod idle_pool;
 mod launch;
 mod machine;
 mod mysql_replication;
 mod preload;
+mod router;
 mod run;
 mod scale;
 mod server;

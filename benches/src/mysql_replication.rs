@@ -10,7 +10,7 @@ use quorate_tests::{TrafficMode, free_ports, mysql, start_relay, wait_for};
 use crate::run::ReplicationSetupKind;
 use crate::server::UnmanagedMysqldProcess;
 
-const GROUP_NAME: &str = "8a94f357-aab4-11df-86ab-c80aa9429562";
+pub(crate) const GROUP_NAME: &str = "8a94f357-aab4-11df-86ab-c80aa9429562";
 
 /// Starts three servers and sets up replication between them. The first one is the primary. With `certs`, they use
 /// the certificate in that directory, and replicate over TLS. `link_delay` applies to the ACKs of semi-sync replicas.
@@ -22,12 +22,11 @@ pub(crate) async fn start_servers(
 ) -> anyhow::Result<Vec<UnmanagedMysqldProcess>> {
     let installation = mysql().await;
     let seed = prepare_seed(&installation, &default_cache()).await?;
-    let ports = free_ports(6);
-    let (ports, group_ports) = ports.split_at(3);
+    let ports = free_ports(3);
     let mut servers = Vec::new();
     for (index, port) in ports.iter().enumerate() {
         let mut extra_options = match kind {
-            _ if kind.uses_group_replication() => group_options(index, group_ports),
+            _ if kind.uses_group_replication() => group_options(index, &ports),
             _ if index == 0 => vec!["--rpl-semi-sync-source-enabled=ON".to_owned()],
             _ => vec![
                 "--plugin-load-add=semisync_replica.so".to_owned(),
@@ -67,13 +66,14 @@ pub(crate) async fn start_servers(
     Ok(servers)
 }
 
-fn tls_options(certs: &Path) -> [String; 4] {
+fn tls_options(certs: &Path) -> [String; 5] {
     let certs = certs.display();
     [
         format!("--ssl-ca={certs}/ca.pem"),
         format!("--ssl-cert={certs}/node-1.pem"),
         format!("--ssl-key={certs}/node-1-key.pem"),
         "--loose-group-replication-ssl-mode=REQUIRED".to_owned(),
+        "--loose-group-replication-recovery-use-ssl=ON".to_owned(),
     ]
 }
 
@@ -87,7 +87,7 @@ fn replication_account_sql() -> Vec<String> {
     to_strings(&[
         "SET sql_log_bin = 0",
         "CREATE USER repl@'%' IDENTIFIED BY 'repl'",
-        "GRANT REPLICATION SLAVE, CONNECTION_ADMIN, BACKUP_ADMIN ON *.* TO repl@'%'",
+        "GRANT REPLICATION SLAVE, CONNECTION_ADMIN, BACKUP_ADMIN, GROUP_REPLICATION_STREAM ON *.* TO repl@'%'",
         "SET sql_log_bin = 1",
     ])
 }
@@ -143,6 +143,9 @@ fn group_options(index: usize, ports: &[u16]) -> Vec<String> {
         format!("--loose-group-replication-local-address={}", seeds[index]),
         format!("--loose-group-replication-group-seeds={}", seeds.join(",")),
         "--loose-group-replication-ssl-mode=DISABLED".to_owned(),
+        "--loose-group-replication-recovery-use-ssl=OFF".to_owned(),
+        // MySQL Shell chooses this stack too. The other one listens on all interfaces.
+        "--loose-group-replication-communication-stack=MYSQL".to_owned(),
         "--loose-group-replication-start-on-boot=OFF".to_owned(),
         "--loose-group-replication-single-primary-mode=ON".to_owned(),
         "--loose-group-replication-recovery-get-public-key=ON".to_owned(),

@@ -27,6 +27,8 @@ pub(crate) enum ReplicationSetupKind {
     SemisyncDurable,
     /// Like `gr`, behind HAProxy.
     GrHaproxy,
+    /// Like `gr`, behind MySQL Router.
+    GrRouter,
     /// Single-primary group replication with three members.
     Gr,
 }
@@ -41,7 +43,12 @@ impl ReplicationSetupKind {
     }
 
     pub(crate) fn uses_group_replication(self) -> bool {
-        matches!(self, Self::Gr | Self::GrHaproxy)
+        matches!(self, Self::Gr | Self::GrHaproxy | Self::GrRouter)
+    }
+
+    /// Returns whether clients reach a new primary without an operator's help.
+    pub(crate) fn fails_over(self) -> bool {
+        self.uses_quorate() || self == Self::GrRouter
     }
 }
 

@@ -16,6 +16,7 @@ use crate::counts::CounterReading;
 use crate::cpu_time::{CpuTimes, MachineProcesses};
 use crate::mysql_replication::start_servers;
 use crate::preload::Environment;
+use crate::router::RouterProcess;
 use crate::run::{Condition, Measurement, ReplicationSetupKind};
 use crate::server::UnmanagedMysqldProcess;
 use crate::workload::{CREATE_BULK_TABLE, Workload};
@@ -36,6 +37,8 @@ pub(crate) struct SystemOptions {
     pub(crate) condition: Condition,
     pub(crate) rate: u32,
     pub(crate) accounts: u32,
+    /// Otherwise Quorate has longer election timeouts, because a load saturates the shared cores.
+    pub(crate) uses_default_timing: bool,
     pub(crate) server_environment: Environment,
     pub(crate) client_environment: Environment,
 }
@@ -46,13 +49,14 @@ pub(crate) struct SystemUnderTest {
     sysbench_via_replica: Sysbench,
     members: BenchmarkServers,
     layout: SystemLayout,
-    /// Holds sysbench's output, the certificates and HAProxy's config file.
+    /// Holds sysbench's output, the certificates and the files of HAProxy or Router.
     dir: TempDir,
 }
 
 enum BenchmarkServers {
     Servers {
         _haproxy: Option<Haproxy>,
+        _router: Option<RouterProcess>,
         _servers: Vec<UnmanagedMysqldProcess>,
         _machine_lock: FileLock,
     },
@@ -127,6 +131,28 @@ impl SystemUnderTest {
     /// Returns the processes of each machine, starting with the primary's.
     pub(crate) fn machines(&self) -> &[MachineProcesses] {
         &self.layout.machines
+    }
+
+    /// Returns a port that leads to the primary from another machine, if the system has one.
+    pub(crate) fn via_replica_port(&self) -> u16 {
+        self.layout.via_replica_port
+    }
+
+    /// Makes a replica the primary. The order of [`Self::machines`] stays the same.
+    pub(crate) async fn switch_over(&self) -> anyhow::Result<()> {
+        if let BenchmarkServers::Cluster(members) = &self.members {
+            let cluster = &members.0;
+            let primary = cluster.wait_for_primary(START_TIMEOUT).await;
+            cluster.switch_over(cluster.others(primary)[0]).await;
+            return Ok(());
+        }
+        let mut sql = SqlClient::connect_root(&self.layout.sockets[1]).await?;
+        let uuid = sql.value("SELECT @@server_uuid").await?;
+        Ok(sql
+            .run(&format!(
+                "SELECT group_replication_set_as_primary('{uuid}')"
+            ))
+            .await?)
     }
 
     /// Runs a workload, and waits until the replicas have applied it.
@@ -229,7 +255,10 @@ async fn start_quorate(
         proxies: system.kind == ReplicationSetupKind::QuorateProxy,
         relays: link_delay.is_some(),
         environment: system.server_environment.clone(),
-        ..ClusterOptions::default()
+        ..match system.uses_default_timing {
+            true => ClusterOptions::with_production_timing(),
+            false => ClusterOptions::default(),
+        }
     };
     let cluster = Cluster::start("versus", &system.binary, options).await;
     let primary = cluster.wait_for_primary(START_TIMEOUT).await;
@@ -296,7 +325,15 @@ async fn start_peer(
         let proxy = haproxy.insert(Haproxy::start(dir, &config).await);
         layout.machines[0].sidecar = Some(proxy.pid());
     }
+    let mut router = None;
+    if system.kind == ReplicationSetupKind::GrRouter {
+        let port = router
+            .insert(RouterProcess::start(&servers, dir, certs.is_some()).await?)
+            .port;
+        (layout.client_port, layout.via_replica_port) = (port, port);
+    }
     let members = BenchmarkServers::Servers {
+        _router: router,
         _haproxy: haproxy,
         _servers: servers,
         _machine_lock: lock,

@@ -9,6 +9,7 @@ use clap::Parser;
 use clap::builder::ArgPredicate;
 
 use crate::cpu_groups::CpuGroups;
+use crate::faults::{self, Fault, FaultResults};
 use crate::launch::{launch, quorate_binary};
 use crate::preload::PreloadLibrary;
 use crate::run::{BenchmarkRun, Condition, ReplicationSetupKind, name_of};
@@ -39,7 +40,8 @@ struct Args {
         long,
         value_delimiter = ',',
         default_value = "plain,cloud",
-        default_value_if("slower_sync_us", ArgPredicate::IsPresent, "slow-sync")
+        default_value_if("slower_sync_us", ArgPredicate::IsPresent, "slow-sync"),
+        default_value_if("faults", ArgPredicate::IsPresent, "plain")
     )]
     conditions: Vec<Condition>,
     /// Workloads, separated by commas: `idle`, or SCRIPT:THREADS with one of sysbench's scripts, `connect_select`,
@@ -52,6 +54,9 @@ struct Args {
     /// Instead of --workloads, run these sysbench scripts [default: oltp_insert,oltp_write_only].
     #[arg(long, value_delimiter = ',', conflicts_with = "workloads")]
     scripts: Option<Vec<String>>,
+    /// Instead of --workloads, measure the pauses and errors that these faults cause for writing clients.
+    #[arg(long, value_delimiter = ',', conflicts_with_all = ["workloads", "threads", "scripts", "chart"])]
+    faults: Vec<Fault>,
     /// Duration of each sysbench run, in seconds.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..))]
     seconds: u64,
@@ -98,6 +103,14 @@ impl Args {
                 || !systems.iter().any(|system| system.uses_group_replication()),
             "the links of Group Replication cannot be delayed; pass --conditions without `cloud`"
         );
+        ensure!(
+            self.faults.is_empty() || systems.iter().all(|system| system.fails_over()),
+            "--faults needs systems that fail over, such as --peers quorate-proxy,gr-router"
+        );
+        ensure!(
+            self.faults.is_empty() || !self.conditions.iter().any(|it| it.uses_tls()),
+            "the clients of --faults have no TLS; pass --conditions plain or slow-sync"
+        );
         Ok(systems)
     }
 
@@ -127,19 +140,35 @@ async fn run_benchmark(args: &Args) -> anyhow::Result<()> {
     let library = PreloadLibrary::build()?;
     println!("{}", machine::describe()?);
     let groups = (!args.no_cpu_groups).then(CpuGroups::create).transpose()?;
-    let mut runs = Vec::new();
+    let (mut runs, mut impacts) = (Vec::new(), FaultResults::new());
     for round in 0..args.rounds {
         // The first system of a round runs on a cooler machine, so rotate the order.
         let order = systems.iter().cycle().skip(round).take(systems.len());
         for &condition in &args.conditions {
             for &system in order.clone() {
                 println!("round {} ({})", round + 1, machine::load_average());
-                runs.extend(
-                    measure_system(args, &library, groups.as_ref(), round, condition, system)
-                        .await?,
-                );
+                let start = || start_system(args, &library, groups.as_ref(), condition, system);
+                if args.faults.is_empty() {
+                    runs.extend(
+                        run_workloads(args, start().await?, round, condition, system).await?,
+                    );
+                }
+                for &fault in &args.faults {
+                    let servers = start().await?;
+                    let impact = faults::measure(&servers, fault).await?;
+                    servers.stop();
+                    println!("  {} of {}: {impact:?}", name_of(fault), name_of(system));
+                    impacts
+                        .entry((condition, fault, system))
+                        .or_default()
+                        .push(impact);
+                }
             }
         }
+    }
+    if !args.faults.is_empty() {
+        println!("\n{}", faults::format_table(&impacts));
+        return Ok(());
     }
     println!(
         "\n{}\n{}",
@@ -153,15 +182,14 @@ async fn run_benchmark(args: &Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Starts a system, runs all workloads on it, and stops it.
-async fn measure_system(
+/// Starts a system, and warms it up.
+async fn start_system(
     args: &Args,
     library: &PreloadLibrary,
     groups: Option<&CpuGroups>,
-    round: usize,
     condition: Condition,
     system: ReplicationSetupKind,
-) -> anyhow::Result<Vec<BenchmarkRun>> {
+) -> anyhow::Result<SystemUnderTest> {
     let sync_delay_us = match condition.delays_syncs() {
         true => args.slower_sync_us.unwrap_or(DEFAULT_SYNC_DELAY_US),
         false => 0,
@@ -176,6 +204,7 @@ async fn measure_system(
         condition,
         rate: args.rate,
         accounts: args.accounts,
+        uses_default_timing: !args.faults.is_empty(),
         server_environment: library.for_servers(sync_delay_us),
         client_environment: library.for_clients(),
     });
@@ -192,6 +221,17 @@ async fn measure_system(
     servers
         .measure(&WARM_UP_WORKLOAD.parse()?, WARM_UP_DURATION)
         .await?;
+    Ok(servers)
+}
+
+/// Runs all workloads on a system, and stops it.
+async fn run_workloads(
+    args: &Args,
+    servers: SystemUnderTest,
+    round: usize,
+    condition: Condition,
+    system: ReplicationSetupKind,
+) -> anyhow::Result<Vec<BenchmarkRun>> {
     let (duration, mut runs) = (Duration::from_secs(args.seconds), Vec::new());
     for workload in args.workloads() {
         let result = servers.measure(&workload, duration).await?;
