@@ -42,7 +42,7 @@ const SNAPSHOT_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Idle time after which the gRPC server sends a keepalive ping.
 const SERVER_PING_INTERVAL: Duration = Duration::from_secs(5);
-/// The same for a client's connections, other than the one that carries votes. A heartbeat has its own timeout.
+/// The same for a client's connections, other than those that carry votes and heartbeats.
 const CLIENT_PING_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Returns a gRPC server builder whose keepalive and flow control settings also work over slow
@@ -79,7 +79,7 @@ impl PeerConnectionPurpose {
 pub(crate) struct PeerDialer {
     connect: Arc<dyn Fn(NodeId, Endpoint) -> ConnectFuture + Send + Sync>,
     endpoint_override: EndpointOverride,
-    /// Keepalive interval of the control connection, half the election timeout. A dead one is
+    /// Keepalive interval, half the election timeout. A dead heartbeat or control connection is
     /// detected within one election timeout while a request is pending on it. Idle connections are
     /// not pinged.
     keep_alive: Duration,
@@ -158,9 +158,10 @@ impl PeerDialer {
             PeerConnectionPurpose::Replication => REPLICATION_TIMEOUT,
             PeerConnectionPurpose::Snapshot => SNAPSHOT_KEEPALIVE_TIMEOUT,
         };
-        let ping_interval = match kind {
-            PeerConnectionPurpose::Control => self.keep_alive,
-            _ => self.keep_alive.max(CLIENT_PING_INTERVAL),
+        let ping_interval = match kind.is_low_latency() {
+            // A request's own timeout is not enough under packet loss, because it grows each time that it expires.
+            true => self.keep_alive,
+            false => self.keep_alive.max(CLIENT_PING_INTERVAL),
         };
         // The URI is only a placeholder: the connector below determines the endpoint.
         tonic::transport::Endpoint::from_static("http://peer.quorate")
