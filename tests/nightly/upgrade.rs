@@ -18,6 +18,7 @@ const EXPECTED_WARNINGS: &[&str] = &[
     // Logged by openraft when a node shuts down.
     messages::RAFT_CORE_STOPPED,
     messages::RAFT_STOPPED,
+    messages::released::RAFT_REQUEST_AT_SHUTDOWN,
     // Servers of 0.1.0 do not have this account until the first upgraded primary creates it.
     messages::FEED_PASSWORD_RESTORED,
     messages::released::FEED_PASSWORD_RESTORED,

@@ -15,6 +15,8 @@ pub const SETTING_DIFFERED: &str = "had another value when statements were execu
 pub const LOG_DISK_FULL: &str = "is full: make room, then start the node again";
 pub const FEED_PASSWORD_RESTORED: &str =
     "all of them have their passwords again user=\"quorate_feed\"";
+/// Logged by openraft if a request arrives during a shutdown. Releases up to 0.3.0 send such requests.
+pub const RAFT_REQUEST_AT_SHUTDOWN: &str = "with_raft_state: rx recv error";
 
 /// Messages that a sidecar logs when its mysqld is starved of CPU time.
 pub const CPU_STARVATION: &[&str] = &[
