@@ -80,7 +80,8 @@ impl VerifyProgress {
 
     fn format(&self, elapsed: Duration) -> String {
         let (tables, seconds) = (self.tables.len(), elapsed.as_secs());
-        let checked = format!("checked {tables} tables in {seconds} s");
+        let noun = if tables == 1 { "table" } else { "tables" };
+        let checked = format!("checked {tables} {noun} in {seconds} s");
         if self.total_bytes == 0 {
             let per_minute = tables as f64 * 60.0 / elapsed.as_secs_f64().max(1.0);
             return format!("{checked} ({per_minute:.1} per minute)");
@@ -159,10 +160,12 @@ impl VerifyReport {
     fn ensure_all_equal(&self) -> anyhow::Result<()> {
         match (self.different, self.not_compared) {
             (0, 0) => Ok(()),
+            (0, 1) => bail!("1 table or node could not be compared: run `quorate verify` again"),
             (0, skipped) => bail!(
                 "{skipped} tables or nodes could not be compared: run `quorate \
                  verify` again"
             ),
+            (1, _) => bail!("1 replica table differs from the primary"),
             (different, _) => bail!("{different} replica tables differ from the primary"),
         }
     }
@@ -215,10 +218,10 @@ mod tests {
         assert_eq!(error_for(&[]), None);
         assert_eq!(error_for(std::slice::from_ref(&equal)), None);
         let error = error_for(&[equal.clone(), differs.clone(), skipped.clone()]);
-        assert!(error.is_some_and(|error| error.starts_with("1 replica tables differ")));
+        assert!(error.is_some_and(|error| error.starts_with("1 replica table differs")));
         let error = error_for(&[equal, skipped]);
         assert!(
-            error.is_some_and(|error| error.starts_with("1 tables or nodes could not be compared"))
+            error.is_some_and(|error| error.starts_with("1 table or node could not be compared"))
         );
     }
 
@@ -268,11 +271,11 @@ mod tests {
     fn progress_estimates_time_left_after_enough_data() {
         assert_eq!(
             progress_line(200, 800),
-            "checked 1 tables in 120 s: 200 MiB of about 800 MiB (25%), 2 MiB/s, about 5 min left"
+            "checked 1 table in 120 s: 200 MiB of about 800 MiB (25%), 2 MiB/s, about 5 min left"
         );
         assert_eq!(
             progress_line(8, 800),
-            "checked 1 tables in 120 s: 8 MiB of about 800 MiB (1%)"
+            "checked 1 table in 120 s: 8 MiB of about 800 MiB (1%)"
         );
     }
 
@@ -280,7 +283,7 @@ mod tests {
     fn progress_counts_tables_if_nodes_report_no_total() {
         assert_eq!(
             progress_line(0, 0),
-            "checked 1 tables in 120 s (0.5 per minute)"
+            "checked 1 table in 120 s (0.5 per minute)"
         );
     }
 }

@@ -36,6 +36,15 @@ pub(crate) struct TableComparison {
     pub(crate) result: TableComparisonResult,
 }
 
+/// Words a digest for users. The digest itself cannot change, because nodes of different versions compare it.
+fn label_checksum(digest: &str) -> String {
+    match digest.split_once(" rows, ") {
+        Some(("1", checksum)) => format!("1 row with checksum {checksum}"),
+        Some((rows, checksum)) => format!("{rows} rows with checksum {checksum}"),
+        None => digest.to_owned(),
+    }
+}
+
 impl TableComparisonResult {
     pub(crate) fn compare(primary: &TableDigest, replica: &ChecksumTableReply) -> Self {
         let (own, theirs) = (&primary.stop_words, &replica.stop_words);
@@ -46,8 +55,9 @@ impl TableComparisonResult {
             }
             "" => Self::NotCompared("the replica returned no checksum".to_owned()),
             other if other != primary.rows => Self::Differs(format!(
-                "the replica has {other}; the primary has {}",
-                primary.rows
+                "the replica has {}; the primary has {}",
+                label_checksum(other),
+                label_checksum(&primary.rows)
             )),
             _ if stopwords_differ => Self::Differs(format!(
                 "the full-text indexes use different stopwords (replica: {theirs}; primary: {own})"
@@ -131,6 +141,19 @@ mod tests {
             rows: rows.to_owned(),
             stop_words: stop_words.to_owned(),
         }
+    }
+
+    #[test]
+    fn mismatch_labels_the_checksums() {
+        let replica = ChecksumTableReply {
+            checksum: "1 rows, 7".to_owned(),
+            ..ChecksumTableReply::default()
+        };
+        let text = "the replica has 1 row with checksum 7; the primary has 2 rows with checksum 9";
+        assert_eq!(
+            TableComparisonResult::compare(&content("2 rows, 9", ""), &replica),
+            TableComparisonResult::Differs(text.to_owned())
+        );
     }
 
     #[test]
