@@ -43,7 +43,7 @@ pub(crate) enum SettingsCommand {
         #[command(flatten)]
         cluster: ClusterArgs,
     },
-    /// Return a shared setting to the value in the primary's config file, or to its default.
+    /// Return a shared setting to the value in the config files, or to its default.
     Reset {
         /// The name of a global variable.
         name: String,
