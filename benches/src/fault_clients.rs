@@ -15,7 +15,7 @@ const CLIENTS: u64 = 8;
 const THINK_TIME: Duration = Duration::from_millis(10);
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// What all clients together noticed of one fault.
+/// The effects of one fault on all clients together.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct FaultImpact {
     /// The longest time for which any one client had no commit.

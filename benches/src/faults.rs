@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::ValueEnum;
 use rustix::process::{Pid, Signal, kill_process};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::fault_clients::{FaultClients, FaultImpact};
 use crate::run::{Condition, ReplicationSetupKind, name_of};
@@ -16,6 +16,8 @@ use crate::system::SystemUnderTest;
 
 /// How long the clients run before the fault, and after their recovery.
 const STEADY_TIME: Duration = Duration::from_secs(2);
+/// The limit for one measurement, whose statements have no timeouts of their own.
+const MEASUREMENT_TIMEOUT: Duration = Duration::from_secs(300);
 const HEADER: &str = "| condition | fault | system | median pause, s | shortest to longest | errors | lost connections | \
     failed logins | lost rows |\n|---|---|---|--:|---|--:|--:|--:|--:|\n";
 
@@ -34,6 +36,12 @@ pub(crate) type FaultResults = BTreeMap<(Condition, Fault, ReplicationSetupKind)
 
 /// Injects `fault` while clients write. The system is not repaired afterwards.
 pub(crate) async fn measure(system: &SystemUnderTest, fault: Fault) -> anyhow::Result<FaultImpact> {
+    timeout(MEASUREMENT_TIMEOUT, write_through(system, fault))
+        .await
+        .with_context(|| format!("the measurement did not end within {MEASUREMENT_TIMEOUT:?}"))?
+}
+
+async fn write_through(system: &SystemUnderTest, fault: Fault) -> anyhow::Result<FaultImpact> {
     let clients = FaultClients::start(system.via_replica_port()).await?;
     sleep(STEADY_TIME).await;
     let fault_at = Instant::now();

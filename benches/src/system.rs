@@ -87,7 +87,8 @@ impl SystemUnderTest {
         let can_log_in = async || SqlClient::connect(layout.client_port).await.is_ok();
         ensure!(
             eventually(START_TIMEOUT, can_log_in).await,
-            "failed to log in"
+            "failed to log in; the files of HAProxy or Router are in {}",
+            dir.keep().display()
         );
         let sysbench_for = async |port| {
             let mut sysbench = Sysbench::for_port(port).await;
