@@ -27,6 +27,8 @@ pub struct NodeProcess {
     /// The network namespace of the node's machine, if it has its own.
     pub(crate) network_namespace: Option<PathBuf>,
     binary: PathBuf,
+    /// Each replaced binary, with the length of the log when it was replaced.
+    replaced_binaries: Vec<(PathBuf, usize)>,
     child: Option<Child>,
 }
 
@@ -123,6 +125,7 @@ impl NodeProcess {
             environment: Vec::new(),
             network_namespace: None,
             binary,
+            replaced_binaries: Vec::new(),
             child: None,
         }
     }
@@ -214,7 +217,27 @@ impl NodeProcess {
     /// If the sidecar is running.
     pub fn replace_binary(&mut self, binary: &Path) {
         assert!(self.child.is_none(), "node {} is still running", self.id);
-        self.binary = binary.to_owned();
+        let replaced = std::mem::replace(&mut self.binary, binary.to_owned());
+        let log_bytes = std::fs::read(self.log()).map_or(0, |log| log.len());
+        self.replaced_binaries.push((replaced, log_bytes));
+    }
+
+    /// Returns the parts of the log that `binary` wrote.
+    ///
+    /// # Panics
+    /// If the log cannot be read.
+    #[must_use]
+    pub fn log_written_by(&self, binary: &Path) -> String {
+        let log = std::fs::read(self.log()).expect("failed to read the node's log");
+        let current = (self.binary.clone(), log.len());
+        let (mut text, mut start) = (String::new(), 0);
+        for (writer, end) in self.replaced_binaries.iter().chain([&current]) {
+            if writer == binary {
+                text += &String::from_utf8_lossy(&log[start..*end]);
+            }
+            start = *end;
+        }
+        text
     }
 
     /// Returns the sidecar's PID if it has been started and not yet reaped.

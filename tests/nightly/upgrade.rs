@@ -8,23 +8,42 @@ mod schema_change;
 
 use std::time::Duration;
 
-use quorate_tests::{RowWriter, messages};
+use quorate_tests::{Cluster, RowWriter, messages};
+
+use crate::BINARY;
 
 /// Fragments of the warnings and errors that an upgrade may log.
-///
-/// Released binaries write to the same logs. When a message is reworded, keep the old fragment in
-/// `messages::released`.
 const EXPECTED_WARNINGS: &[&str] = &[
     // Logged by openraft when a node shuts down.
     messages::RAFT_CORE_STOPPED,
     messages::RAFT_STOPPED,
-    messages::released::RAFT_REQUEST_AT_SHUTDOWN,
     // Servers of 0.1.0 do not have this account until the first upgraded primary creates it.
     messages::FEED_PASSWORD_RESTORED,
+];
+
+/// The same for released binaries only, which write to the same logs. When a message is reworded, keep the old fragment
+/// here.
+const RELEASED_WARNINGS: &[&str] = &[
+    messages::released::RAFT_REQUEST_AT_SHUTDOWN,
     messages::released::FEED_PASSWORD_RESTORED,
 ];
 
 const TIMEOUT: Duration = Duration::from_secs(30);
+
+fn assert_only_expected_warnings(cluster: &Cluster) {
+    let expected = [EXPECTED_WARNINGS, RELEASED_WARNINGS].concat();
+    assert_eq!(cluster.unexpected_log_lines(&expected), [""; 0]);
+    for (id, node) in &cluster.nodes {
+        let log = node.log_written_by(BINARY.as_ref());
+        assert!(!log.is_empty(), "node {id} never ran the current version");
+        for fragment in RELEASED_WARNINGS {
+            assert!(
+                !log.contains(fragment),
+                "the current version logged {fragment:?} on node {id}"
+            );
+        }
+    }
+}
 
 /// Waits until the writer has committed some more rows.
 async fn wait_for_commits(writer: &RowWriter) {

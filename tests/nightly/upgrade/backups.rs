@@ -13,7 +13,7 @@ use quorate_tests::{
     released_binary, run_quorate,
 };
 
-use super::{EXPECTED_WARNINGS, TIMEOUT, wait_for_commits};
+use super::{TIMEOUT, assert_only_expected_warnings, wait_for_commits};
 use crate::BINARY;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -79,7 +79,7 @@ async fn restore_across_upgrade(release: Release) {
     sql.run_all(&["DELETE FROM app.written"]).await;
     wait_until_archived(&cluster, &continued).await;
     archiver.stop();
-    assert_eq!(cluster.unexpected_log_lines(EXPECTED_WARNINGS), [""; 0]);
+    assert_only_expected_warnings(&cluster);
     cluster.stop();
 
     println!("restoring to a timestamp from the files as the release left them");

@@ -10,7 +10,7 @@ use quorate_tests::{
 };
 use quorate_types::NodeId;
 
-use super::{EXPECTED_WARNINGS, TIMEOUT, wait_for_commits};
+use super::{TIMEOUT, assert_only_expected_warnings, wait_for_commits};
 use crate::BINARY;
 
 const CLIENTS: u64 = 3;
@@ -78,7 +78,7 @@ async fn upgrade_downgrade_and_upgrade(release: Release) {
     let seen = reader.finish().await;
     assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
     assert_rows_survived(&cluster.sockets(), &outcomes, &seen).await;
-    assert_eq!(cluster.unexpected_log_lines(EXPECTED_WARNINGS), [""; 0]);
+    assert_only_expected_warnings(&cluster);
     cluster.stop();
 }
 

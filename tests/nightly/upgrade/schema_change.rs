@@ -10,7 +10,7 @@ use quorate_tests::{
 };
 use serde_json::Value;
 
-use super::{EXPECTED_WARNINGS, TIMEOUT, wait_for_commits};
+use super::{TIMEOUT, assert_only_expected_warnings, wait_for_commits};
 use crate::BINARY;
 
 const CHANGE: &str = "MODIFY note CHAR(80), ADD INDEX by_note (note)";
@@ -79,7 +79,7 @@ async fn alter_across_upgrade(release: Release) {
     expected.assert_matches_table(&cluster).await;
     outcomes.acknowledged.extend(expected.notes.keys());
     assert_rows_survived(&cluster.sockets(), &outcomes, &BTreeSet::new()).await;
-    assert_eq!(cluster.unexpected_log_lines(EXPECTED_WARNINGS), [""; 0]);
+    assert_only_expected_warnings(&cluster);
     cluster.stop();
 }
 
