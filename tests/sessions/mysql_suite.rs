@@ -32,6 +32,8 @@ const ABORT_MESSAGES: [&str; 4] = [
 /// Drops the databases that a previous test may have left behind, and recreates `test`.
 const RESET_DATABASES: &str = "DROP DATABASE IF EXISTS test; DROP DATABASE IF EXISTS mysqltest; \
      DROP DATABASE IF EXISTS mysqltest1; CREATE DATABASE test";
+/// Runs before each test. The tests mask the optimizer's unstable estimates by column, which works only in this format.
+const PREAMBLE: &str = "SET explain_format = TRADITIONAL_STRICT;\n";
 const CREATE_ROOT_ACCOUNT: [&str; 2] = [
     "CREATE USER root@'%' IDENTIFIED BY ''",
     "GRANT ALL ON *.* TO root@'%' WITH GRANT OPTION",
@@ -181,12 +183,15 @@ async fn run_mysqltest(
         .into_iter();
     let work_dir = dir.join(port.to_string());
     std::fs::create_dir_all(&work_dir).map_err(|error| error.to_string())?;
+    let preamble = work_dir.join("preamble.inc");
+    std::fs::write(&preamble, PREAMBLE).map_err(|error| error.to_string())?;
     let output =
         tokio::process::Command::new(argv.next().expect("the mysqltest command line is empty"))
             .args(argv)
             .args(["--no-defaults", "--protocol=tcp", "--host=127.0.0.1"])
             .args(["--user=root", "--database=test"])
             .arg(format!("--port={port}"))
+            .arg(format!("--include={}", preamble.display()))
             .arg(format!("--test-file=t/{name}.test"))
             .arg(format!("--tmpdir={}", work_dir.display()))
             .arg(format!("--logdir={}", work_dir.display()))
