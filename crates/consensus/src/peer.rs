@@ -7,6 +7,7 @@
 mod adaptive_timeout;
 mod client;
 mod dialer;
+mod heartbeat_fallback;
 mod identity;
 mod piggyback;
 mod probe;

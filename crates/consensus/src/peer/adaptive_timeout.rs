@@ -9,8 +9,8 @@ use quorate_types::NodeId;
 /// Per-peer timeouts for heartbeats and control requests, which grow with the peer's round-trip
 /// time.
 ///
-/// A heartbeat that times out before its response can arrive closes the connection, which makes the
-/// next heartbeat fail too.
+/// A request that times out before its response can arrive leads to a new connection, whose handshake makes the
+/// next request fail too.
 #[derive(Debug)]
 pub(crate) struct AdaptiveTimeouts {
     /// Upper limit for an adapted timeout.

@@ -22,23 +22,24 @@ use openraft::raft::{
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use quorate_types::{Incarnation, LogIndex, NodeId};
-use quorate_wire::v1::{self, raft_client::RaftClient};
+use quorate_wire::v1;
 use tokio::time::Instant;
-use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use crate::codec::{self, RaftCodecError};
 use crate::election_backoff::ElectionBackoff;
 use crate::lease::LeaderLease;
 use crate::peer::adaptive_timeout::AdaptiveTimeouts;
-use crate::peer::dialer::{PeerConnectionPurpose, PeerDialer, REPLICATION_TIMEOUT};
+use crate::peer::dialer::{
+    GrpcClient, PeerConnection, PeerConnectionPurpose, PeerDialer, REPLICATION_TIMEOUT,
+};
+use crate::peer::heartbeat_fallback::HeartbeatFallback;
 use crate::peer::identity::PeerVerifier;
 use crate::peer::is_consistent_append;
 use crate::peer::piggyback::AppendCoalescingStream;
 use crate::snapshot::{self, SnapshotData};
 use crate::types::{NodeAddress, OpenraftTypeConfig, RaftLogId, RaftVote, leader_id};
 
-type GrpcClient = RaftClient<Channel>;
 type AppendResult = Result<StreamAppendResult<OpenraftTypeConfig>, RPCError<OpenraftTypeConfig>>;
 
 /// Delay between attempts to replicate to an unreachable node. A returning node waits at most this
@@ -79,6 +80,7 @@ impl RaftNetwork {
             target,
             node: node.clone(),
             kind,
+            fallback: HeartbeatFallback::new(),
         }
     }
 }
@@ -105,6 +107,7 @@ pub(crate) struct PeerClient {
     target: NodeId,
     node: NodeAddress,
     kind: PeerConnectionPurpose,
+    fallback: HeartbeatFallback<PeerConnection>,
 }
 
 fn unreachable_error(error: impl Display) -> RPCError<OpenraftTypeConfig> {
@@ -127,17 +130,30 @@ impl PeerClient {
     where
         F: Future<Output = Result<tonic::Response<T>, Status>>,
     {
+        self.call_on_connection(kind, timeout, |connection| call(connection.client))
+            .await
+    }
+
+    async fn call_on_connection<T, F>(
+        &self,
+        kind: PeerConnectionPurpose,
+        timeout: Duration,
+        call: impl FnOnce(PeerConnection) -> F,
+    ) -> Result<T, Status>
+    where
+        F: Future<Output = Result<tonic::Response<T>, Status>>,
+    {
         let timeouts = kind.is_low_latency().then_some(&self.network.timeouts);
         let effective_timeout = timeouts.map_or(timeout, |timeouts| {
             timeouts.timeout_for(self.target, timeout)
         });
-        let client = self
+        let connection = self
             .network
             .dialer
-            .client(self.target, &self.node.address, kind)
+            .connection(self.target, &self.node.address, kind)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         let started = Instant::now();
-        let response = tokio::time::timeout(effective_timeout, call(client))
+        let response = tokio::time::timeout(effective_timeout, call(connection))
             .await
             .unwrap_or_else(|_| {
                 Err(Status::deadline_exceeded(
@@ -196,7 +212,7 @@ impl PeerClient {
     }
 
     async fn heartbeat(
-        &self,
+        &mut self,
         request: AppendEntriesRequest<OpenraftTypeConfig>,
         timeout: Duration,
     ) -> AppendResult {
@@ -218,16 +234,33 @@ impl PeerClient {
         // Take the time before sending. The follower's promise not to vote starts when the
         // heartbeat arrives, which is later, so the lease ends first.
         let sent_at = (self.network.boot_time)();
-        let call = |mut client: GrpcClient| async move { client.heartbeat(message).await };
-        let response = self
-            .call(PeerConnectionPurpose::Heartbeat, timeout, call)
-            .await;
+        let response = self.send_heartbeat(message, timeout).await;
         let response = response.map_err(unreachable_error)?;
         let result = heartbeat_result(response, request.prev_log_id).map_err(protocol_error)?;
         if !matches!(result, Err(HigherVote(_))) {
             self.network.lease.record_ack(leader, self.target, sent_at);
         }
         Ok(result)
+    }
+
+    async fn send_heartbeat(
+        &mut self,
+        message: v1::HeartbeatRequest,
+        timeout: Duration,
+    ) -> Result<v1::HeartbeatResponse, Status> {
+        let kind = PeerConnectionPurpose::Heartbeat;
+        let send = move |mut connection: PeerConnection| {
+            let message = message.clone();
+            async move { connection.client.heartbeat(message).await }
+        };
+        let call = |connection| self.fallback.send(connection, send);
+        let result = self.call_on_connection(kind, timeout, call).await;
+        let (response, connection) = result.inspect_err(|error| self.fallback.on_error(error))?;
+        self.network
+            .dialer
+            .replace(self.target, kind, connection.clone());
+        self.fallback.on_response(connection);
+        Ok(response)
     }
 
     pub(super) async fn append(

@@ -19,6 +19,8 @@ use tonic::transport::Channel;
 /// membership, or `None` to use that address.
 pub type EndpointOverride = Arc<dyn Fn(NodeId) -> Option<Endpoint> + Send + Sync>;
 
+pub(super) type GrpcClient = RaftClient<Channel>;
+
 type ConnectFuture = Pin<Box<dyn Future<Output = io::Result<BoxIo>> + Send>>;
 
 /// Function that secures a new connection to a node (with TLS), and verifies the peer's identity in
@@ -75,6 +77,13 @@ impl PeerConnectionPurpose {
     }
 }
 
+/// A gRPC client, and the endpoint that it connects to.
+#[derive(Clone)]
+pub(crate) struct PeerConnection {
+    endpoint: Endpoint,
+    pub(super) client: GrpcClient,
+}
+
 /// Opens gRPC connections to peers and caches them.
 pub(crate) struct PeerDialer {
     connect: Arc<dyn Fn(NodeId, Endpoint) -> ConnectFuture + Send + Sync>,
@@ -83,7 +92,7 @@ pub(crate) struct PeerDialer {
     /// detected within one election timeout while a request is pending on it. Idle connections are
     /// not pinged.
     keep_alive: Duration,
-    connections: Mutex<BTreeMap<(NodeId, PeerConnectionPurpose), (Endpoint, Channel)>>,
+    connections: Mutex<BTreeMap<(NodeId, PeerConnectionPurpose), PeerConnection>>,
 }
 
 impl PeerDialer {
@@ -116,14 +125,14 @@ impl PeerDialer {
         }
     }
 
-    /// Returns a gRPC client on the given kind of connection to `node`. `address` is the node's
+    /// Returns the given kind of connection to `node`. `address` is the node's
     /// address in the Raft membership.
-    pub(crate) fn client(
+    pub(crate) fn connection(
         &self,
         node: NodeId,
         address: &str,
         kind: PeerConnectionPurpose,
-    ) -> io::Result<RaftClient<Channel>> {
+    ) -> io::Result<PeerConnection> {
         let endpoint = match (self.endpoint_override)(node) {
             Some(endpoint) => endpoint,
             None => address
@@ -131,17 +140,27 @@ impl PeerDialer {
                 .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?,
         };
         let mut connections = self.connections.lock();
-        let channel = match connections.get(&(node, kind)) {
-            Some((cached_endpoint, channel)) if *cached_endpoint == endpoint => channel.clone(),
+        Ok(match connections.get(&(node, kind)) {
+            Some(cached) if cached.endpoint == endpoint => cached.clone(),
             _ => {
-                let channel = self.channel(node, endpoint.clone(), kind);
-                connections.insert((node, kind), (endpoint, channel.clone()));
-                channel
+                let client = RaftClient::new(self.channel(node, endpoint.clone(), kind))
+                    .max_decoding_message_size(MESSAGE_BYTES_MAX)
+                    .max_encoding_message_size(MESSAGE_BYTES_MAX);
+                let connection = PeerConnection { endpoint, client };
+                connections.insert((node, kind), connection.clone());
+                connection
             }
-        };
-        Ok(RaftClient::new(channel)
-            .max_decoding_message_size(MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(MESSAGE_BYTES_MAX))
+        })
+    }
+
+    /// Replaces the cached connection with one on which the peer has just responded.
+    pub(crate) fn replace(
+        &self,
+        node: NodeId,
+        kind: PeerConnectionPurpose,
+        connection: PeerConnection,
+    ) {
+        self.connections.lock().insert((node, kind), connection);
     }
 
     /// Drops the cached connection, so that the next request reconnects. A request may have failed
