@@ -117,6 +117,8 @@ fn run_node(args: &NodeArgs, log_format: LogFormat) -> anyhow::Result<()> {
     let was_restricted = access::restrict_dir(&config.dir)?;
     let messages = telemetry::init(&config.log, log_format)?;
     let has_json_log_file = log_format == LogFormat::Json && config.log.file.is_some();
+    let version = env!("QUORATE_VERSION_AND_COMMIT");
+    tracing::info!(version, "starting the node");
     if was_restricted {
         tracing::info!(dir = %config.dir.display(), "restricted the node directory to its owner");
     }
