@@ -68,7 +68,8 @@ fn stderr_has_messages_and_fatal_error() {
     let root = tempfile::tempdir().unwrap();
     let lines = parse_log(&run_failing_node(root.path(), "", select_by_flag), "in use");
     assert_eq!(lines[0]["level"], "INFO");
-    assert_eq!(lines[0]["dir"], root.path().join("n1").to_str().unwrap());
+    assert_eq!(lines[0]["version"], env!("QUORATE_VERSION_AND_COMMIT"));
+    assert_eq!(lines[1]["dir"], root.path().join("n1").to_str().unwrap());
 }
 
 #[test]

@@ -117,6 +117,6 @@ fn logs_are_delivered_once_stderr_is_read() {
     reader.read_exact(&mut vec![0; filler_len]).unwrap();
     let mut line = String::new();
     BufReader::new(&reader).read_line(&mut line).unwrap();
-    assert!(line.contains("restricted the node directory"), "{line}");
+    assert!(line.contains("starting the node"), "{line}");
     stop_node(node);
 }
