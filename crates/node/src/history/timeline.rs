@@ -181,18 +181,12 @@ impl EventTimeline {
             at,
         } = self.changes.pop_front()?;
         let took_over = format!("node {to} took over from node {from}");
-        let old_role = view.nodes.get(&from).map_or(Role::Down, |node| node.role);
         let (kind, text) = match switchover_epochs.contains(&last_epoch) {
             true => (
                 HistoryEventKind::Switchover,
                 format!("{took_over} in a planned switchover"),
             ),
-            // The role is outdated, or from a later change.
-            false if old_role == Role::Primary => (HistoryEventKind::Failover, took_over),
-            false => (
-                HistoryEventKind::Failover,
-                format!("{took_over}, which {}", describe_role(old_role)),
-            ),
+            false => (HistoryEventKind::Failover, took_over),
         };
         Some((
             HistoryEvent {
@@ -331,7 +325,7 @@ mod tests {
         assert_eq!(reported, expected);
         assert_eq!(fixture.observe("PRR", first, None), [""; 0]);
         let expected = [
-            "node 2 took over from node 1, which is unreachable",
+            "node 2 took over from node 1",
             "node 1 is unreachable",
             "node 2 is primary",
         ];
@@ -348,10 +342,7 @@ mod tests {
         assert_eq!(fixture.observe("PRR", third, Some(second)), expected);
         // The announced switchover has happened, so the next change is a failover.
         let reported = fixture.observe("DPR", epoch(4, 2, 4), Some(second));
-        assert_eq!(
-            reported[0],
-            "node 2 took over from node 1, which is unreachable"
-        );
+        assert_eq!(reported[0], "node 2 took over from node 1");
     }
 
     #[test]
@@ -370,7 +361,6 @@ mod tests {
             let now = start + Duration::from_millis(100) * tenth;
             let change = timeline.next_primary_change(&view, &epochs[..2], now);
             if let Some((event, _)) = change {
-                assert!(!event.what.contains(describe_role(Role::Primary)));
                 kinds.push(event.kind);
             }
         }
