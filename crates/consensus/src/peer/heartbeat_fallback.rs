@@ -1,7 +1,7 @@
 //! After a heartbeat has timed out, sends the next ones on both the old and a new connection.
 //!
-//! A timeout does not tell a dead connection from a lost packet. Only a new connection helps in the first case. In the
-//! second, the old one is usually faster: more data makes TCP retransmit at once, whereas a handshake stalls if any
+//! A timeout does not distinguish a dead connection from a lost packet. Only a new connection helps in the first case.
+//! In the second, the old one can be faster: more data makes TCP retransmit at once, whereas a handshake stalls if any
 //! of its packets is lost. Raft tolerates the duplicates.
 
 use std::future::Future;
