@@ -162,16 +162,8 @@ async fn rotate_passwords(cluster: &mut Cluster) {
         "{error}"
     );
 
-    for id in order {
-        cluster.node(id).signal(Signal::TERM);
-        let exit = cluster
-            .node_mut(id)
-            .wait_for_exit(Duration::from_secs(60))
-            .await;
-        assert_eq!(exit, Some(true));
-        cluster.node_mut(id).start(false);
-        cluster.wait_until_healthy(Duration::from_secs(60)).await;
-    }
+    let restart = cluster.run_command(primary, &["restart"]).await;
+    restart.expect("restart all nodes");
     let primary = cluster.wait_for_primary(TIMEOUT).await;
     drop_old(cluster, primary)
         .await

@@ -10,21 +10,16 @@ use quorate_client::output::shell::{local_path_arg, shell_quote};
 /// Renders the remaining manual steps. Indented lines are shell commands.
 pub(super) fn render(out: &Path, cluster: Option<&ClusterConfigDirectory>) -> String {
     let dir = local_path_arg(out);
-    // For each node: the path of its secrets file, its host (in brackets if IPv6), and its gRPC
-    // address.
-    let machines: Vec<[String; 3]> = match cluster {
+    // For each node: the path of its secrets file, and its host (in brackets if IPv6).
+    let machines: Vec<[String; 2]> = match cluster {
         Some(cluster) => {
             let nodes = cluster.nodes.values().map(|node| {
                 let file = format!("{dir}/{}/secrets.toml", node.dir_name());
-                [file, node.host(), node.config.advertised.grpc.to_string()]
+                [file, node.host()]
             });
             nodes.collect()
         }
-        None => vec![[
-            format!("{dir}/secrets.toml"),
-            "HOST".to_owned(),
-            "HOST:7013".to_owned(),
-        ]],
+        None => vec![[format!("{dir}/secrets.toml"), "HOST".to_owned()]],
     };
     let mut text = format!(
         "Wrote new passwords to {}. The old files are kept next to them, and the old passwords \
@@ -33,7 +28,7 @@ pub(super) fn render(out: &Path, cluster: Option<&ClusterConfigDirectory>) -> St
         shell_quote(&dir),
         cluster.map_or(", for each HOST", |_| "")
     );
-    for [file, host, _] in &machines {
+    for [file, host] in &machines {
         let _ = writeln!(
             text,
             "  scp {} {}",
@@ -44,19 +39,9 @@ pub(super) fn render(out: &Path, cluster: Option<&ClusterConfigDirectory>) -> St
     text.push_str(
         "\nOn each machine, starting with the primary:\n\n  \
          sudo quorate passwords use secrets.toml --config /etc/quorate/node.toml && rm secrets.toml\n\
-         \nThen restart the nodes one at a time, with the primary last.\n",
-    );
-    for [_, host, grpc_address] in &machines {
-        let _ = write!(
-            text,
-            "\nOn {host}:\n\n  \
-             sudo systemctl restart quorate &&\n    \
-             sudo quorate status --wait 10m --addr {} --certs /etc/quorate\n",
-            shell_quote(grpc_address)
-        );
-    }
-    text.push_str(
-        "\nFinally, on the machine of the current primary:\n\n  \
+         \nThen, on any one of them:\n\n  \
+         sudo quorate restart\n\
+         \nFinally, on the machine of the current primary:\n\n  \
          sudo quorate passwords drop-old --config /etc/quorate/node.toml\n",
     );
     text

@@ -23,7 +23,7 @@ fn new_updates_all_nodes_and_keeps_old_files() {
     assert!(!output.contains(generated.control.expose()));
     for part in [
         "node-3/secrets.toml '[2001:db8::3]:'\n",
-        "--addr db2:7013 --certs /etc/quorate",
+        "sudo quorate restart",
     ] {
         assert!(output.contains(part), "{part} in\n{output}");
     }
