@@ -1,10 +1,13 @@
 //! Runs the commands of the recovery runbooks on machines whose only MySQL is a download. Each test causes the
 //! incident, follows the page, and checks the data.
 
+use quorate_tests::debian_packages;
+
 use super::guide::{
     ADMIN_HOST, CLUSTER_OPTIONS, FIRST_DAY, GuideStep, HOSTS, Operator, parse_steps, section,
 };
 
+const BACKUP: &str = include_str!("../../../docs/operations/backup.md");
 const RESTORE: &str = include_str!("../../../docs/operations/point-in-time-recovery.md");
 const UNDO: &str = include_str!("../../../docs/operations/undo.md");
 const REHEARSALS: &str = include_str!("../../../docs/operations/rehearsals.md");
@@ -85,6 +88,7 @@ async fn package_runbooks_run_as_written() {
     ] {
         operator.follow(&steps(FIRST_DAY, title, false)).await;
     }
+    fetch_offsite_copy(&mut operator).await;
     create_dba_account(&operator).await;
     recover_rows(&mut operator).await;
     restore_cluster(&mut operator).await;
@@ -92,6 +96,36 @@ async fn package_runbooks_run_as_written() {
     force_server(&mut operator).await;
     force_new_cluster(&mut operator).await;
     operator.finish();
+}
+
+/// Tests the units of the off-site copy, with a directory as the bucket. `backup::object_store` tests S3.
+async fn fetch_offsite_copy(operator: &mut Operator) {
+    let package = debian_packages("rclone", &["rclone"]).await;
+    let rclone = package.root().join("usr/bin/rclone");
+    operator.network.copy_to(&rclone, ADMIN_HOST);
+    let prepare = "install rclone /usr/bin; install -d -o mysql /srv/bucket /srv/fetched
+        umask 077; echo QUORATE_S3_BUCKET=:local:/srv/bucket >/etc/quorate/offsite.env";
+    operator.network.run_on(ADMIN_HOST, prepare);
+    let (page, _) = BACKUP.split_once("[restic]").expect("no such link");
+    let copy = steps(page, "Copy backups to an object store", false);
+    operator.follow(split_before(&copy, "journalctl").0).await;
+    // Repeated starts would otherwise reach systemd's rate limit.
+    let check =
+        "systemctl reset-failed quorate-offsite-check; systemctl start quorate-offsite-check";
+    operator.wait_until(ADMIN_HOST, check).await;
+
+    let stop = format!(
+        "systemctl stop quorate-offsite; {check} || true
+        systemctl show --value --property Result quorate-offsite quorate-offsite-check | xargs"
+    );
+    let results = operator.network.run_on(ADMIN_HOST, &stop);
+    assert_eq!(results, "success exit-code\n");
+
+    operator
+        .follow(split_before(&copy, "offsite fetch").1)
+        .await;
+    let verify = "sudo -u mysql quorate backup verify /srv/fetched";
+    operator.network.run_on(ADMIN_HOST, verify);
 }
 
 async fn create_dba_account(operator: &Operator) {
