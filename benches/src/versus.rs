@@ -111,6 +111,11 @@ impl Args {
             self.faults.is_empty() || !self.conditions.iter().any(|it| it.uses_tls()),
             "the clients of --faults have no TLS; pass --conditions plain or slow-sync"
         );
+        ensure!(
+            !systems.contains(&ReplicationSetupKind::QuorateProxy)
+                || !self.conditions.iter().any(|it| it.uses_tls()),
+            "sysbench does not trust the certificate of `quorate-proxy`; pass --conditions plain or slow-sync"
+        );
         Ok(systems)
     }
 
