@@ -111,7 +111,13 @@ impl<'a> Migration<'a> {
                 std::future::pending().await
             }
         };
-        let _ = tokio::time::timeout(IDLE_MIGRATION_DELAY, wait_for_close).await;
+        // The delay ends for all sessions at once. If the check came first, each would take the permit that the
+        // previous one has just dropped, and begin a connection only to abandon it.
+        tokio::select! {
+            biased;
+            () = sleep(IDLE_MIGRATION_DELAY) => {}
+            () = wait_for_close => {}
+        }
     }
 
     async fn reconnect(
@@ -255,4 +261,36 @@ async fn restart_empty_transaction(relay: &mut SessionRelay<'_>) -> Result<(), C
         None => relay.server.abandon(),
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use futures_util::future::join_all;
+    use parking_lot::Mutex;
+    use quorate_types::NodeId;
+
+    use super::*;
+    use crate::backend::proxy::ProxySettings;
+    use crate::testing::{TestCluster, account, epoch, gate_port};
+
+    #[tokio::test(start_paused = true)]
+    async fn idle_sessions_do_not_flood_a_slow_gate() {
+        let cluster = TestCluster::start(2, ProxySettings::default()).await;
+        cluster.make_primary(2, 1);
+        let accepted = Arc::<Mutex<Vec<_>>>::default();
+        let unanswered = Arc::clone(&accepted);
+        let slow_gate = move |io| {
+            unanswered.lock().push(io);
+            async {}
+        };
+        cluster.net.serve(&gate_port(NodeId(2)), slow_gate).await;
+        let (port, account) = (PortKind::ReadWrite, account(0, 0));
+        let migration = Migration::new(&cluster.node(1).proxy, &port, &account);
+        let lost = BackendPrimaryOrReplica::Primary(epoch(1));
+        join_all((0..20).map(|_| migration.delay_idle_migration(lost))).await;
+        sleep(IDLE_MIGRATION_DELAY).await;
+        assert_eq!(accepted.lock().len(), 2);
+    }
 }
