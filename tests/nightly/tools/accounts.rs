@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use quorate_tests::{ClusterOptions, SqlClient, SqlError, eventually, mysql, older_mysql};
 use quorate_types::NodeId;
 use tokio::task::JoinSet;
@@ -34,6 +35,47 @@ async fn check_session_of(testbed: &ToolTestbed, user: &str) {
     sql.run_all(&["BEGIN", READ, "COMMIT"]).await;
 }
 
+/// A replica keeps room only for the sessions that the primary, node 1, has reported to it.
+async fn wait_until_reported(testbed: &ToolTestbed, connections: u64) {
+    let is_reported = eventually(TIMEOUT, async || {
+        let statuses = testbed.cluster.statuses().await;
+        let mut primaries = statuses.values().map(|status| status.node(NodeId(1)));
+        statuses.len() == 3 && primaries.all(|primary| primary["connections"] == connections)
+    });
+    assert!(is_reported.await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pool_of_a_failed_node_reconnects_to_a_nearly_full_server() {
+    // Slow logins make the migration of the idle sessions last as long as that of thousands.
+    let mysqld_extra = ["--max-connections=60", "--init-connect=DO SLEEP(0.5)"];
+    let options = ClusterOptions {
+        mysqld_extra: mysqld_extra.map(str::to_owned).into(),
+        ..ClusterOptions::default()
+    };
+    let mut testbed = ToolTestbed::start("tools-lost-pool", options).await;
+    let ports = testbed.cluster.read_write_ports();
+    let open_pool = async |port, size| {
+        let open = async |_| {
+            let mut sql = log_in(port, "app").await.expect("the client was refused");
+            sql.run_all(&["DO 0"]).await;
+            sql
+        };
+        join_all((0..size).map(open)).await
+    };
+    let _lost = open_pool(ports[0], 12).await;
+    let mut surviving = open_pool(ports[2], 24).await;
+    wait_until_reported(&testbed, 37).await;
+
+    testbed.cluster.kill_node(NodeId(1)).await;
+    let _reopened = open_pool(ports[1], 12).await;
+    for sql in &mut surviving {
+        sql.run_all(&["DO 0"]).await;
+    }
+    testbed.writer.finish().await;
+    testbed.cluster.stop();
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn full_server_keeps_its_pool_and_admits_administrators() {
     let options = ClusterOptions {
@@ -59,13 +101,7 @@ async fn full_server_keeps_its_pool_and_admits_administrators() {
     log_in(port, "dba")
         .await
         .expect("the administrator was refused");
-    // A replica keeps room only for the sessions that the primary has reported to it.
-    let is_reported = eventually(TIMEOUT, async || {
-        let statuses = testbed.cluster.statuses().await;
-        let mut primaries = statuses.values().map(|status| status.node(NodeId(1)));
-        statuses.len() == 3 && primaries.all(|primary| primary["connections"] == 40)
-    });
-    assert!(is_reported.await);
+    wait_until_reported(&testbed, 40).await;
 
     let mut newcomers = JoinSet::new();
     for _ in 0..4 {

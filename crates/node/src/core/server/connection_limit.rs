@@ -1,8 +1,8 @@
 //! Limits the client connections that the gate and the feed open to mysqld.
 //!
 //! Some of `max_connections` is reserved for the node. Otherwise the node could not monitor or promote a server that is
-//! full of client sessions. Administrators get a few of these, and a new primary keeps room for the sessions of the
-//! previous one.
+//! full of client sessions. Administrators get a few of these, and a new primary briefly keeps room for the sessions of
+//! the previous one. That can delay a new client, but only a full server refuses one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,10 +21,9 @@ use crate::core::server::variables::ServerVariables;
 pub(crate) const RESERVED_CONNECTIONS: usize = 20;
 /// One in this many reserved connections is available to administrators.
 const ADMINISTRATOR_SHARE: usize = 5;
-/// A new primary stops expecting sessions when none has arrived for this long. Idle sessions start after a second.
-const MIGRATION_PAUSE_MAX: Duration = Duration::from_secs(2);
-/// How long a new client waits for a connection that is kept for a migrating session.
-const NEW_CLIENT_WAIT_MAX: Duration = Duration::from_millis(2500);
+/// How long a new primary keeps room for migrating sessions. Idle sessions start after a second. Some never arrive,
+/// such as those of a failed node, whose clients then need the same room to reconnect.
+const RESERVATION_DURATION: Duration = Duration::from_millis(2500);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// A primary closes its connections before it reports another role, so its count is remembered for this long.
 const PEAK_MEMORY: Duration = Duration::from_secs(3);
@@ -42,13 +41,13 @@ pub(crate) struct ConnectionLimiter {
 struct ExpectedSessions {
     count: usize,
     reported_at: Option<Instant>,
-    /// When this server, as the primary, was first asked for a connection or last received such a session.
-    active_at: Option<Instant>,
+    /// When this server, as the primary, was first asked for a connection.
+    reserved_at: Option<Instant>,
 }
 
 impl ExpectedSessions {
     fn remaining(&mut self) -> usize {
-        if self.active_at.get_or_insert_with(Instant::now).elapsed() >= MIGRATION_PAUSE_MAX {
+        if self.reserved_at.get_or_insert_with(Instant::now).elapsed() >= RESERVATION_DURATION {
             self.count = 0;
         }
         self.count
@@ -115,7 +114,7 @@ impl ConnectionLimiter {
         if count >= expected.count || !is_recent {
             (expected.count, expected.reported_at) = (count, Some(Instant::now()));
         }
-        expected.active_at = None;
+        expected.reserved_at = None;
     }
 
     pub(crate) async fn reserve(&self, class: ConnectionClass) -> Option<ConnectionSlot> {
@@ -130,15 +129,14 @@ impl ConnectionLimiter {
             ConnectionClass::Migrating => {
                 let mut expected = self.expected.lock();
                 expected.count = expected.remaining().saturating_sub(1);
-                expected.active_at = Some(Instant::now());
             }
             ConnectionClass::New => {
-                let deadline = Instant::now() + NEW_CLIENT_WAIT_MAX;
-                loop {
-                    let kept = self.expected.lock().remaining();
-                    let (open, available) = (self.clients.open(), limit.saturating_sub(kept));
-                    if open < available || open >= limit || Instant::now() >= deadline {
-                        return self.clients.try_acquire(available);
+                // An outdated report of the previous primary would otherwise prolong the wait.
+                let deadline = Instant::now() + RESERVATION_DURATION;
+                while Instant::now() < deadline {
+                    let (open, kept) = (self.clients.open(), self.expected.lock().remaining());
+                    if open.saturating_add(kept) < limit || open >= limit {
+                        break;
                     }
                     sleep(POLL_INTERVAL).await;
                 }
@@ -197,16 +195,40 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn new_clients_wait_until_migrations_have_stopped() {
+    async fn migrating_sessions_get_the_last_connections() {
         let limiter = limiter("6");
         limiter.on_primary_report(2);
         limiter.on_primary_report(0);
         let _spare = limiter.reserve(New).now_or_never().flatten().unwrap();
-        assert!(limiter.reserve(New).now_or_never().is_none());
-        sleep(Duration::from_secs(1)).await;
-        let _migrated = limiter.reserve(Migrating).await.unwrap();
-        let migrated_at = Instant::now();
-        assert!(limiter.reserve(New).await.is_some());
-        assert_eq!(migrated_at.elapsed(), MIGRATION_PAUSE_MAX);
+        let migrate = async {
+            sleep(Duration::from_secs(1)).await;
+            [
+                limiter.reserve(Migrating).await,
+                limiter.reserve(Migrating).await,
+            ]
+        };
+        let (newcomer, migrated) = tokio::join!(limiter.reserve(New), migrate);
+        assert!(newcomer.is_none() && migrated.iter().all(Option::is_some));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn clients_of_a_failed_node_reconnect_while_other_sessions_still_migrate() {
+        let (limiter, started) = (limiter("80"), Instant::now());
+        limiter.on_primary_report(60);
+        let open = async |class, count, interval| {
+            let mut slots = Vec::new();
+            for _ in 0..count {
+                slots.push(limiter.reserve(class).await.unwrap());
+                sleep(interval).await;
+            }
+            (slots, started.elapsed())
+        };
+        let ((_reconnected, reconnected_after), (_migrated, migrated_after)) = tokio::join!(
+            open(New, 20, Duration::ZERO),
+            open(Migrating, 40, Duration::from_millis(200))
+        );
+        assert_eq!(reconnected_after, RESERVATION_DURATION);
+        assert!(migrated_after > reconnected_after);
+        assert!(limiter.reserve(New).await.is_none());
     }
 }
