@@ -41,7 +41,7 @@ pub(crate) struct ConnectionLimiter {
 struct ExpectedSessions {
     count: usize,
     reported_at: Option<Instant>,
-    /// When this server, as the primary, was first asked for a connection.
+    /// When this server, as the primary, was first asked for a connection, or last refused such a session.
     reserved_at: Option<Instant>,
 }
 
@@ -127,8 +127,14 @@ impl ConnectionLimiter {
                     .try_acquire(reserved.div_ceil(ADMINISTRATOR_SHARE));
             }
             ConnectionClass::Migrating => {
-                let mut expected = self.expected.lock();
+                let (slot, mut expected) = (self.clients.try_acquire(limit), self.expected.lock());
                 expected.count = expected.remaining().saturating_sub(1);
+                if slot.is_none() {
+                    // The session tries again, and gets the next free connection before any new client.
+                    expected.count += 1;
+                    expected.reserved_at = Some(Instant::now());
+                }
+                return slot;
             }
             ConnectionClass::New => {
                 // An outdated report of the previous primary would otherwise prolong the wait.
@@ -209,6 +215,18 @@ mod tests {
         };
         let (newcomer, migrated) = tokio::join!(limiter.reserve(New), migrate);
         assert!(newcomer.is_none() && migrated.iter().all(Option::is_some));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn late_session_gets_the_next_free_connection() {
+        let limiter = limiter("2");
+        limiter.on_primary_report(1);
+        let newcomer = limiter.reserve(New).await.unwrap();
+        assert!(limiter.reserve(Migrating).await.is_none());
+        drop(newcomer);
+        assert!(limiter.reserve(New).now_or_never().is_none());
+        drop(limiter.reserve(Migrating).await.unwrap());
+        assert!(limiter.reserve(New).now_or_never().flatten().is_some());
     }
 
     #[tokio::test(start_paused = true)]
