@@ -52,7 +52,24 @@ impl Cluster {
         let mut cluster = Self::prepare(test_name, binary, options).await;
         cluster.start_all().await;
         cluster.create_app_account().await;
+        cluster.wait_for_common_character_set().await;
         cluster
+    }
+
+    /// If MySQL's build defaults to utf8mb3, the first primary sets utf8mb4. Like any shared
+    /// setting, that takes up to two seconds to reach the replicas.
+    async fn wait_for_common_character_set(&self) {
+        let is_common = eventually(Duration::from_secs(30), async || {
+            let mut names = BTreeSet::new();
+            for socket in self.sockets() {
+                let Ok(mut sql) = SqlClient::connect_root(&socket).await else {
+                    return false;
+                };
+                names.insert(sql.value("SELECT @@character_set_server").await.ok());
+            }
+            names.len() == 1
+        });
+        assert!(is_common.await, "the servers' character sets differ");
     }
 
     /// Returns the directory that contains a test's logs and data.

@@ -29,8 +29,13 @@ impl ReferenceServer {
         let (port, socket) = (free_ports(1)[0], dir.join("mysql.sock"));
         let mut settings = MysqldSettings::new(99, port, socket.clone());
         settings.buffer_pool_bytes = 64 << 20;
-        // Make the server writable, as a Quorate node does when it promotes its mysqld.
-        settings.extra = vec!["super_read_only=OFF".to_owned(), "read_only=OFF".to_owned()];
+        // A node makes these changes when it promotes the first primary.
+        let promoted = [
+            "super_read_only=OFF",
+            "read_only=OFF",
+            "character_set_server=utf8mb4",
+        ];
+        settings.extra = promoted.map(str::to_owned).into();
         let (program, args) = installation
             .mysqld
             .split_first()
