@@ -163,8 +163,10 @@ async fn open(
                 .map(TokioIo::new)
         }
     });
+    // Without the box, Rust 1.90 cannot prove that this function's future is `Send`.
     let channel = tonic::transport::Endpoint::from_static("http://quorate")
         .connect_with_connector(connector)
+        .boxed()
         .await?;
     let mut client = NodeClient::new(channel).max_decoding_message_size(usize::MAX);
     let updates = client
