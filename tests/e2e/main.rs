@@ -2,7 +2,6 @@
 //!
 //! Each cluster holds a machine-wide lock, so the tests run one at a time.
 
-mod administration;
 mod backup;
 mod cdc;
 mod consistency;

@@ -1,5 +1,4 @@
 //! Repair of servers and of the cluster after failures and manual changes.
 
-mod errant_replica;
 mod total_crash;
 mod unaccepted_transactions;

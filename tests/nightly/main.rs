@@ -1,5 +1,6 @@
 //! Long end-to-end tests on real clusters, grouped by feature. `.ci/nightly` runs them.
 
+mod administration;
 mod backup;
 mod cdc;
 mod consistency;

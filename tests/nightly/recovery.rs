@@ -3,6 +3,7 @@
 mod all_errant;
 mod clone;
 mod corrupt_log;
+mod errant_replica;
 mod errant_stop;
 mod foreign_datadir;
 mod local_flush;
