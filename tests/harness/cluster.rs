@@ -65,7 +65,10 @@ impl Cluster {
                 let Ok(mut sql) = SqlClient::connect_root(&socket).await else {
                     return false;
                 };
-                names.insert(sql.value("SELECT @@character_set_server").await.ok());
+                let Ok(name) = sql.value("SELECT @@character_set_server").await else {
+                    return false;
+                };
+                names.insert(name);
             }
             names.len() == 1
         });

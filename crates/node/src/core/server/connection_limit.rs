@@ -41,7 +41,7 @@ pub(crate) struct ConnectionLimiter {
 struct ExpectedSessions {
     count: usize,
     reported_at: Option<Instant>,
-    /// When this server, as the primary, was first asked for a connection, or last refused such a session.
+    /// When this server, as the primary, was first asked for a connection, or last had no room for one of them.
     reserved_at: Option<Instant>,
 }
 
@@ -128,10 +128,12 @@ impl ConnectionLimiter {
             }
             ConnectionClass::Migrating => {
                 let (slot, mut expected) = (self.clients.try_acquire(limit), self.expected.lock());
-                expected.count = expected.remaining().saturating_sub(1);
-                if slot.is_none() {
-                    // The session tries again, and gets the next free connection before any new client.
-                    expected.count += 1;
+                let remaining = expected.remaining();
+                if slot.is_some() {
+                    expected.count = remaining.saturating_sub(1);
+                } else {
+                    // The session tries again, so new clients wait while the next free connection is kept for it.
+                    expected.count = remaining.max(1);
                     expected.reserved_at = Some(Instant::now());
                 }
                 return slot;
