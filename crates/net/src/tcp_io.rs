@@ -24,8 +24,10 @@ use tokio::net::TcpStream;
 /// connection. Without keepalive, a client that vanished in a transaction would hold its locks
 /// until mysqld's `wait_timeout`, because only the node has the TCP connection to it.
 const KEEP_ALIVE_IDLE: Duration = Duration::from_secs(10);
-const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
-const KEEP_ALIVE_PROBES: u32 = 4;
+/// The kernel does not retransmit a probe, so a lossy link needs many. With 10 % loss in each
+/// direction, four in a row go unanswered once in 800 times, and a pool has hundreds of connections.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
+const KEEP_ALIVE_PROBES: u32 = 20;
 /// How long data may remain unacknowledged. It equals the keepalive time, which it overrides.
 const USER_TIMEOUT_MS: u32 = 30_000;
 /// The largest message that is sent with the user timeout: a quarter of the usual receive window.

@@ -2,24 +2,20 @@
 
 use std::time::Duration;
 
-use quorate_tests::{
-    Cluster, CommitMonitor, Haproxy, Machines, Packets, SqlClient, run_in_private_network,
-};
-use quorate_types::NodeId;
+use quorate_tests::{CommitMonitor, Haproxy, Machines, Packets, SqlClient, run_in_private_network};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::start_cluster;
 
 const LOSS_DURATION: Duration = Duration::from_secs(40);
 const IDLE_SESSIONS: usize = 60;
+const POOL_SIZE: usize = 500;
 
-/// Drops a tenth of the packets from and to a node for a while.
-async fn lose_packets(cluster: &Cluster, node: NodeId) {
-    let machines = cluster.machines();
-    let all = Packets::of(machines.address(node));
+/// Drops a share of the packets in both directions for a while.
+async fn lose_packets(machines: &Machines, directions: [Packets; 2], percent: u8) {
     machines.set_dropped(
-        &all.map(|packets| Packets {
-            percent: Some(10),
+        &directions.map(|packets| Packets {
+            percent: Some(percent),
             ..packets
         }),
         true,
@@ -49,15 +45,43 @@ async fn ten_percent_loss_keeps_the_primary_and_the_sessions_of_a_replica() {
         };
         let changes_before = changes().await.expect("the metric is missing");
 
-        let since = Instant::now();
-        lose_packets(&cluster, cluster.others(primary)[0]).await;
+        let (since, machines) = (Instant::now(), cluster.machines());
+        let packets_of = |node| Packets::of(machines.address(node));
+        lose_packets(machines, packets_of(cluster.others(primary)[0]), 10).await;
         for sql in &mut idle {
             sql.run_all(&["DO 1"]).await;
         }
         // Loss at the primary can let its lease expire for long enough to close sessions.
-        lose_packets(&cluster, primary).await;
+        lose_packets(machines, packets_of(primary), 10).await;
         println!("longest pause: {:.1?}", client.longest_pause(since));
         assert_eq!(changes().await, Some(changes_before));
+        cluster.stop();
+    })
+    .await;
+}
+
+/// An idle connection carries only keepalive probes, and a plain server sends none for two hours.
+#[tokio::test(flavor = "multi_thread")]
+async fn idle_pool_survives_loss_between_the_clients_and_a_node() {
+    run_in_private_network(async {
+        let (cluster, primary) = start_cluster("idle-pool-loss").await;
+        let mut pool = Vec::new();
+        for _ in 0..POOL_SIZE {
+            let sql = SqlClient::connect(cluster.node(primary).ports.read_write).await;
+            pool.push(sql.expect("failed to connect"));
+        }
+        let machines = cluster.machines();
+        let (clients, node) = (Machines::CLIENTS, machines.address(primary));
+        let directions = [
+            Packets::between(clients, node),
+            Packets::between(node, clients),
+        ];
+        lose_packets(machines, directions, 20).await;
+        let mut closed = 0;
+        for sql in &mut pool {
+            closed += usize::from(sql.run("DO 1").await.is_err());
+        }
+        assert_eq!(closed, 0, "of {POOL_SIZE} idle connections");
         cluster.stop();
     })
     .await;
