@@ -26,6 +26,9 @@ pub struct FailoverTimeouts {
     /// How long a promotion may make no progress before the leader considers transferring
     /// leadership to a replica without lag.
     pub promotion_stall: Duration,
+    /// How long a leader waits for its replica to become healthy again. A workaround for an applier
+    /// error usually takes less time than a transfer, and the next leader has to apply it too.
+    pub unhealthy_grace: Duration,
     /// The delay before a failed attempt to suspend or resume writes is retried.
     pub write_limit_retry: Duration,
     /// The delay before a `SetPrimary` proposal is retried after a refusal or an unknown outcome.
@@ -47,6 +50,7 @@ impl Default for FailoverTimeouts {
             repair_retry: Duration::from_secs(1),
             clone_retry: Duration::from_secs(2),
             promotion_stall: Duration::from_secs(2),
+            unhealthy_grace: Duration::from_secs(1),
             write_limit_retry: Duration::from_secs(1),
             proposal_retry: Duration::from_millis(20),
             shutdown_timeout: Duration::from_secs(15),

@@ -42,6 +42,8 @@ pub struct ReplicationRoleStateMachine {
     pub(crate) has_mismatch: bool,
     pub(crate) lags_behind_peer: bool,
     pub(crate) replica_healthy: bool,
+    /// Until when a leader waits for a replica that has just become unhealthy.
+    pub(crate) unhealthy_grace_end: Tick,
     pub(crate) job: Option<(MysqldJobId, MysqldJob)>,
     pub(crate) next_job: MysqldJobId,
     /// The `SetPrimary` proposal that is in flight, if any.
@@ -86,6 +88,7 @@ impl ReplicationRoleStateMachine {
             has_mismatch: false,
             lags_behind_peer: false,
             replica_healthy: false,
+            unhealthy_grace_end: Tick::ZERO,
             job: None,
             next_job: MysqldJobId(1),
             proposing: None,

@@ -11,6 +11,7 @@ mod invariants;
 mod last_server;
 mod restart_causes;
 mod series;
+mod unhealthy_leader;
 
 const ME: NodeId = NodeId(1);
 const OTHER: NodeId = NodeId(2);

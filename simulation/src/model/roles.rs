@@ -60,6 +60,7 @@ const ZERO_TIMING: FailoverTimeouts = FailoverTimeouts {
     repair_retry: Duration::ZERO,
     clone_retry: Duration::ZERO,
     promotion_stall: Duration::ZERO,
+    unhealthy_grace: Duration::ZERO,
     write_limit_retry: Duration::ZERO,
     proposal_retry: Duration::ZERO,
     shutdown_timeout: Duration::ZERO,

@@ -75,7 +75,10 @@ impl ReplicationRoleStateMachine {
             (Some(epoch), MysqldLifecycleState::Replica)
                 if !self.has_ended(epoch) && !self.is_stepping_down() =>
             {
-                NextFailoverStep::Promote { epoch }
+                match self.may_soon_be_healthy(now) {
+                    true => NextFailoverStep::Nothing,
+                    false => NextFailoverStep::Promote { epoch },
+                }
             }
             // Commits may still be waiting for their ACK, so the epoch must continue until they
             // complete.

@@ -91,6 +91,9 @@ impl ReplicationRoleStateMachine {
     ) {
         let reason = match event {
             MysqldHealthEvent::ReplicaHealth(healthy) => {
+                if self.replica_healthy && !healthy {
+                    self.unhealthy_grace_end = now + self.timing.unhealthy_grace;
+                }
                 self.replica_healthy = healthy;
                 return;
             }

@@ -122,7 +122,10 @@ impl ReplicationRoleStateMachine {
                 LeadershipTransferDecision::Keep
             }
             MysqldLifecycleState::Promoting { .. } => LeadershipTransferDecision::Lagging,
-            MysqldLifecycleState::Replica if self.should_be_primary(now) => {
+            MysqldLifecycleState::Replica
+                if (self.replica_healthy || self.may_soon_be_healthy(now))
+                    && self.is_preferred(now) =>
+            {
                 LeadershipTransferDecision::Keep
             }
             MysqldLifecycleState::Replica
@@ -224,8 +227,17 @@ impl ReplicationRoleStateMachine {
     pub(crate) fn should_be_primary(&self, now: Tick) -> bool {
         self.phase == MysqldLifecycleState::Replica
             && self.replica_healthy
-            && !self.is_stepping_down()
-            && !self.has_better_peer(now)
+            && self.is_preferred(now)
+    }
+
+    /// Returns whether the replica became unhealthy so recently that a leader waits for it.
+    pub(crate) fn may_soon_be_healthy(&self, now: Tick) -> bool {
+        !self.replica_healthy && now < self.unhealthy_grace_end
+    }
+
+    /// Returns whether nothing but the state of its server speaks against this node as the primary.
+    fn is_preferred(&self, now: Tick) -> bool {
+        !self.is_stepping_down() && !self.has_better_peer(now)
     }
 
     /// Returns whether a peer would be a better primary. In order of priority, that is a peer
