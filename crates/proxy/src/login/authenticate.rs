@@ -210,8 +210,9 @@ pub(crate) struct AuthRelay<'a, W, O> {
     pub(crate) is_standalone: bool,
     /// Whether another server could take the client if this one declines it.
     pub(crate) has_alternatives: bool,
-    /// Resolves when the server is known to be lost, which its connection may not reveal.
-    pub(crate) server_lost: Pin<&'a mut O>,
+    /// Resolves when the server is known to be lost, which its connection may not reveal. `None`
+    /// after the loss.
+    pub(crate) server_lost: Option<Pin<&'a mut O>>,
 }
 
 impl<W: PumpHooks, O: Future<Output = ()>> AuthRelay<'_, W, O> {
@@ -415,13 +416,16 @@ impl<W: PumpHooks, O: Future<Output = ()>> AuthRelay<'_, W, O> {
         Ok(())
     }
 
-    /// Reads the server's next packet, or returns `None` if the server is lost.
+    /// Reads the server's next packet, or returns `None` once the server is lost.
     async fn read_from_server(&mut self) -> Option<Vec<u8>> {
-        tokio::select! {
+        let mut lost = self.server_lost.take()?;
+        let frame = tokio::select! {
             biased;
-            frame = timeout(LOGIN_STEP_TIMEOUT, read_login_frame(self.server)) => frame.ok()?.ok()?,
-            () = &mut self.server_lost => None,
-        }
+            frame = timeout(LOGIN_STEP_TIMEOUT, read_login_frame(self.server)) => frame.ok()?.ok()??,
+            () = &mut lost => return None,
+        };
+        self.server_lost = Some(lost);
+        Some(frame)
     }
 
     async fn send_to_client(&mut self, frame: &[u8]) -> Result<()> {
@@ -474,4 +478,43 @@ fn verified_password(reply: &[u8], proof: &AuthChallengeResponse) -> Option<Secr
     let text = reply[HEADER_BYTES..].strip_suffix(&[0])?;
     let password = Secret::new(str::from_utf8(text).ok()?.to_owned());
     proof.matches(&password).then_some(password)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use tokio::io::duplex;
+
+    use super::*;
+    use crate::testing::account;
+
+    struct NoHooks;
+
+    impl PumpHooks for NoHooks {}
+
+    /// A login reads again after it has waited in vain for the server's public key.
+    #[tokio::test]
+    async fn lost_server_stays_lost() {
+        let ((client, _client_end), (server, server_end)) = (duplex(64), duplex(64));
+        let (mut client, mut server) = (BoxIo::new(client), BoxIo::new(server));
+        let mut server_end = BoxIo::new(server_end);
+        let lost = pin!(async {});
+        let mut relay = AuthRelay {
+            client: &mut client,
+            server: &mut server,
+            hooks: &mut NoHooks,
+            passwords: &PasswordCache::default(),
+            session: account(0, 0).session,
+            is_reserved: false,
+            is_standalone: false,
+            has_alternatives: false,
+            server_lost: Some(lost),
+        };
+        assert_eq!(relay.read_from_server().await, None);
+        assert_eq!(relay.read_from_server().await, None);
+        let late_key = packet(4, &[HEADER_AUTH_MORE_DATA]);
+        write(&mut server_end, &late_key).await.unwrap();
+        assert_eq!(relay.read_from_server().await, None);
+    }
 }

@@ -67,7 +67,7 @@ pub(super) async fn log_in(
         is_reserved,
         is_standalone: proxy.is_standalone(),
         has_alternatives: matches!(served_by, BackendPrimaryOrReplica::Replica(_)),
-        server_lost,
+        server_lost: Some(server_lost),
     };
     let outcome = authentication.run(&greeted).await;
     let (account, changed_server) = match outcome.map_err(CloseReason::client_io)? {
