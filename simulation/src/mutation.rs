@@ -195,6 +195,13 @@ pub const MUTATIONS: &[Mutation] = &[
     )
     .in_scenario("shutdown-goes-unnoticed"),
     mutation(
+        "leader-never-waits",
+        "a new leader transfers leadership for an applier error that a retry ends",
+        InjectedBugKind::Rule(Rule::LeaderWaitsForItsReplica),
+        1,
+    )
+    .in_scenario("applier-fails-at-election"),
+    mutation(
         "any-epoch-counts",
         "a transaction from an epoch that has ended is accepted",
         InjectedBugKind::Rule(Rule::EpochOfTheCapture),

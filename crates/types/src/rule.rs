@@ -74,6 +74,8 @@ pub enum Rule {
     GtidsOnlyGrow,
     /// The primary's gate forwards a response only if mysqld was recently known not to be shutting down.
     ResponsesNeedPing,
+    /// A leader waits briefly for a replica that has just become unhealthy, before it transfers leadership.
+    LeaderWaitsForItsReplica,
 }
 
 impl Rule {

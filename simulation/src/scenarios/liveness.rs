@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_types::NodeId;
 
-use super::{ms, seconds, wait_for_primary};
+use super::{ms, seconds, wait_for_new_primary, wait_for_primary};
 use crate::cluster::{Cluster, Violation};
 use crate::mysqld::ServerLatency;
 use crate::random::Random;
@@ -86,6 +86,38 @@ fn kill_before_acceptance(cluster: &mut Cluster, node: NodeId) -> Result<(), Vio
     cluster.run_for(ms(30))?;
     cluster.kill_server(node);
     Ok(())
+}
+
+pub(super) fn applier_fails_at_election(cluster: &mut Cluster) -> Result<(), Violation> {
+    // On these links, a health check sees the error before the new leader can begin its epoch.
+    cluster.set_round_trips(|_, _| ms(100));
+    // Without a backlog, the leader has no other reason to transfer leadership.
+    cluster.set_load(false);
+    cluster.run_for(seconds(5))?;
+    let old = wait_for_primary(cluster)?;
+    cluster.power_off(old);
+    let mut elected = None;
+    cluster.run_until("a replica is elected", seconds(20), |cluster| {
+        elected = cluster.others(old).into_iter().find_map(|node| {
+            let raft = cluster.probe(node)?.raft();
+            raft.is_leader.then_some((node, raft.term))
+        });
+        elected.is_some()
+    })?;
+    let (leader, term) = elected.expect("the wait ended with a leader");
+    let server = cluster.machine(leader).server();
+    let server =
+        server.ok_or_else(|| Violation("mysqld is not running on a replica".to_owned()))?;
+    server.fail_applier("Lock wait timeout exceeded; try restarting transaction");
+
+    let primary = wait_for_new_primary(cluster, old, seconds(20))?;
+    if cluster.probe(primary).map(|probe| probe.raft().term) != Some(term) {
+        return Err(Violation(format!(
+            "n{leader} was elected, but n{primary} became the primary after another election"
+        )));
+    }
+    cluster.set_load(true);
+    cluster.run_for(seconds(2))
 }
 
 /// Slows the replicas' appliers until they are minutes behind, and returns the primary.

@@ -412,6 +412,11 @@ pub const SCENARIOS: &[Scenario] = &[
         liveness::irreversible_statements,
     ),
     Scenario::new(
+        "applier-fails-at-election",
+        "a new leader becomes the primary although its applier stops once during the failover",
+        liveness::applier_fails_at_election,
+    ),
+    Scenario::new(
         "slow-appliers",
         "a restarted primary serves long before very slow replicas have caught up",
         liveness::slow_appliers,

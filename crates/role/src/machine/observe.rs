@@ -1,7 +1,7 @@
 //! Input handling. Each input is either recorded for later decisions, or changes the phase
 //! immediately.
 
-use quorate_types::{Epoch, LeaderId};
+use quorate_types::{Epoch, LeaderId, Rule};
 
 use crate::input::{
     CloneRequiredReason, MysqldHealthEvent, MysqldJob, MysqldJobId, MysqldJobResult,
@@ -91,7 +91,7 @@ impl ReplicationRoleStateMachine {
     ) {
         let reason = match event {
             MysqldHealthEvent::ReplicaHealth(healthy) => {
-                if self.replica_healthy && !healthy {
+                if self.replica_healthy && !healthy && Rule::LeaderWaitsForItsReplica.holds() {
                     self.unhealthy_grace_end = now + self.timing.unhealthy_grace;
                 }
                 self.replica_healthy = healthy;

@@ -108,6 +108,17 @@ impl Process {
         });
     }
 
+    /// Stops the applier with `error`. It continues normally when it is started again.
+    pub(crate) fn fail_applier(&self, error: &str) {
+        self.volatile(|state| {
+            if let Some(thread) = state.replica.applier.take() {
+                thread.abort();
+            }
+            state.replica.applying = false;
+            state.replica.apply_error = error.to_owned();
+        });
+    }
+
     /// Stops the receiver and the applier, and discards the relay log.
     pub(crate) fn stop_replica(&self) {
         self.volatile(|state| {
