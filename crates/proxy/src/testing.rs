@@ -27,6 +27,7 @@ use crate::login::passwords::AuthChallengeResponse;
 use crate::metrics::ProxyMetrics;
 use crate::packets::frames::HEADER_BYTES;
 pub(crate) use crate::packets::frames::packet;
+use crate::pump::PumpHooks;
 use crate::{
     AccountLister, AccountSnapshot, AccountVerifier, ClusterWatch, CommitOutcomes, FrontendConfig,
     Gate, GateDependencies, GateHandle, GateHostSettings, LoggedCommit, LoginCheckError,
@@ -37,6 +38,11 @@ pub(crate) const CLUSTER: ClusterId = ClusterId(0xc1);
 /// The only address of a test node besides loopback.
 pub(crate) const NODE_ADDRESS: [u8; 4] = [10, 0, 0, 1];
 const PIPE_BYTES: usize = 32 * 1024;
+
+/// Pump hooks that allow everything.
+pub(crate) struct AllowAll;
+
+impl PumpHooks for AllowAll {}
 
 pub(crate) fn epoch(index: u64) -> Epoch {
     let leader = LeaderId {

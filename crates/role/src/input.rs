@@ -26,8 +26,9 @@ pub struct FailoverTimeouts {
     /// How long a promotion may make no progress before the leader considers transferring
     /// leadership to a replica without lag.
     pub promotion_stall: Duration,
-    /// How long a leader waits for its replica to become healthy again. A workaround for an applier
-    /// error usually takes less time than a transfer, and the next leader has to apply it too.
+    /// How long a leader waits for its replica to become healthy again. A transfer gains nothing
+    /// while the applier retries a transaction that the next leader has to retry too. If the replica
+    /// stays unhealthy, the wait adds to the failover.
     pub unhealthy_grace: Duration,
     /// The delay before a failed attempt to suspend or resume writes is retried.
     pub write_limit_retry: Duration,

@@ -417,6 +417,8 @@ impl<W: PumpHooks, O: Future<Output = ()>> AuthRelay<'_, W, O> {
     }
 
     /// Reads the server's next packet, or returns `None` once the server is lost.
+    ///
+    /// Not cancellation safe: after a dropped call, the server counts as lost.
     async fn read_from_server(&mut self) -> Option<Vec<u8>> {
         let mut lost = self.server_lost.take()?;
         let frame = tokio::select! {
@@ -487,11 +489,7 @@ mod tests {
     use tokio::io::duplex;
 
     use super::*;
-    use crate::testing::account;
-
-    struct NoHooks;
-
-    impl PumpHooks for NoHooks {}
+    use crate::testing::{AllowAll, account};
 
     /// A login reads again after it has waited in vain for the server's public key.
     #[tokio::test]
@@ -503,7 +501,7 @@ mod tests {
         let mut relay = AuthRelay {
             client: &mut client,
             server: &mut server,
-            hooks: &mut NoHooks,
+            hooks: &mut AllowAll,
             passwords: &PasswordCache::default(),
             session: account(0, 0).session,
             is_reserved: false,

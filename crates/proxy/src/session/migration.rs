@@ -111,8 +111,8 @@ impl<'a> Migration<'a> {
                 std::future::pending().await
             }
         };
-        // The delay ends for all sessions at once. If the check came first, each would take the permit that the
-        // previous one has just dropped, and begin a connection only to abandon it.
+        // The delay ends for all sessions at once, so it is polled first. Otherwise each session that waits for a
+        // permit would still get one, and begin a connection to the old primary only to abandon it.
         tokio::select! {
             biased;
             () = sleep(IDLE_MIGRATION_DELAY) => {}

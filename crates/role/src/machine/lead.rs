@@ -75,7 +75,7 @@ impl ReplicationRoleStateMachine {
             (Some(epoch), MysqldLifecycleState::Replica)
                 if !self.has_ended(epoch) && !self.is_stepping_down() =>
             {
-                match self.may_soon_be_healthy(now) {
+                match self.is_within_unhealthy_grace(now) {
                     true => NextFailoverStep::Nothing,
                     false => NextFailoverStep::Promote { epoch },
                 }

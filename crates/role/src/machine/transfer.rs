@@ -123,8 +123,8 @@ impl ReplicationRoleStateMachine {
             }
             MysqldLifecycleState::Promoting { .. } => LeadershipTransferDecision::Lagging,
             MysqldLifecycleState::Replica
-                if (self.replica_healthy || self.may_soon_be_healthy(now))
-                    && self.is_preferred(now) =>
+                if (self.replica_healthy || self.is_within_unhealthy_grace(now))
+                    && self.has_no_reason_to_yield(now) =>
             {
                 LeadershipTransferDecision::Keep
             }
@@ -227,16 +227,16 @@ impl ReplicationRoleStateMachine {
     pub(crate) fn should_be_primary(&self, now: Tick) -> bool {
         self.phase == MysqldLifecycleState::Replica
             && self.replica_healthy
-            && self.is_preferred(now)
+            && self.has_no_reason_to_yield(now)
     }
 
     /// Returns whether the replica became unhealthy so recently that a leader waits for it.
-    pub(crate) fn may_soon_be_healthy(&self, now: Tick) -> bool {
+    pub(crate) fn is_within_unhealthy_grace(&self, now: Tick) -> bool {
         !self.replica_healthy && now < self.unhealthy_grace_end
     }
 
     /// Returns whether nothing but the state of its server speaks against this node as the primary.
-    fn is_preferred(&self, now: Tick) -> bool {
+    fn has_no_reason_to_yield(&self, now: Tick) -> bool {
         !self.is_stepping_down() && !self.has_better_peer(now)
     }
 

@@ -30,7 +30,7 @@ fn begins_its_epoch_after_a_brief_applier_error() {
 }
 
 #[test]
-fn promotes_only_if_an_error_during_the_start_of_its_epoch_ends() {
+fn promotes_or_hands_over_after_an_error_during_the_start_of_its_epoch() {
     for recovers in [true, false] {
         let mut node = replica_with_candidate();
         node.lead(3);

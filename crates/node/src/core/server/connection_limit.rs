@@ -41,7 +41,8 @@ pub(crate) struct ConnectionLimiter {
 struct ExpectedSessions {
     count: usize,
     reported_at: Option<Instant>,
-    /// When this server, as the primary, was first asked for a connection, or last had no room for one of them.
+    /// When this server, as the primary, was first asked for a connection, or last had no room for an expected
+    /// session.
     reserved_at: Option<Instant>,
 }
 

@@ -14,7 +14,7 @@ use crate::packets::protocol::{
 };
 use crate::packets::response::{MAX_PAYLOAD_LENGTH, error_code, status_flags};
 use crate::testing::{
-    FakeSessions, certificate, greeting, login_packet, offered_capabilities, packet,
+    AllowAll, FakeSessions, certificate, greeting, login_packet, offered_capabilities, packet,
 };
 
 /// Protocol 4.1 with multi-statements.
@@ -22,11 +22,6 @@ const CAPABILITIES: u32 = 0x1_0205;
 const READ_ONLY: u16 = 1792;
 const SYNTAX: u16 = 1064;
 const IN_XA: u16 = 1399;
-
-/// Pump hooks that allow everything.
-struct AllowAll;
-
-impl PumpHooks for AllowAll {}
 
 /// A minimal model of a session on a writable mysqld.
 #[derive(Default)]
