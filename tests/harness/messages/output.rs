@@ -109,4 +109,5 @@ pub const STEP_PROMOTE: &str = "Promote the new node to voter";
 pub const STEP_UPDATE_PEERS: &str = "Copy it to the existing nodes";
 pub const STEP_RUN_HERE: &str = "Run on this machine";
 pub const STEP_ON_EACH_MACHINE: &str = "On each machine";
+pub const STEP_ON_ANY_MACHINE: &str = "on any one of them";
 pub const STEP_ON_PRIMARY: &str = "Finally, on the machine";

@@ -156,9 +156,10 @@ async fn check_password_rotation(network: &ContainerNetwork) {
             )
         );
     }
-    for host in primary_last() {
-        network.run_on(host, &commands_below(&output, &format!("On {host}")));
-    }
+    network.run_on(
+        "db2.example",
+        &commands_below(&output, messages::STEP_ON_ANY_MACHINE),
+    );
     let result = network.run_on(
         primary_last()[2],
         &commands_below(&output, messages::STEP_ON_PRIMARY),
