@@ -126,7 +126,11 @@ async fn replace_and_add_nodes(operator: &mut Operator) {
     let query = format!(
         "quorate sql --addr db5.example {AS_APP} 'SELECT @@server_id, @@back_log, @@global.wait_timeout'"
     );
-    let output = admin(operator, &format!("quorate switchover --to 5; {query}"));
+    // If the removed node was the primary, node 5 may have succeeded it.
+    if !admin(operator, &query).starts_with("5\t") {
+        admin(operator, "quorate switchover --to 5");
+    }
+    let output = admin(operator, &query);
     assert!(output.ends_with("5\t77\t777\n"), "{output}");
 }
 
