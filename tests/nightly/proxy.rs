@@ -4,6 +4,7 @@
 mod account_cache;
 mod account_changes;
 mod bank;
+mod cancellation;
 mod connectors;
 mod dead_client;
 mod dump_tools;

@@ -94,6 +94,7 @@ pub use session::initial_accounts::{InitialAccounts, InitializationMarker};
 pub use session::new_account::NewAccount;
 pub use session::open_transactions::OpenTransaction;
 pub use session::preflight::{PreflightFinding, ServerFacts, Severity, compare_facts};
+pub use session::process_list::StatementState;
 pub use session::replication::{ReplicaRowFormatRequirement, ReplicationSource, ReplicationStatus};
 pub use session::side_comparison::{
     ComparisonSessions, ComparisonStep, ComparisonStepResult, ListedTable, TableListing,

@@ -194,7 +194,7 @@ async fn ask_for_sessions(
         node: NodeId(one.node),
         connection_id: one.connection_id,
         user: one.user,
-        is_busy: one.is_busy,
+        command_number: one.is_busy.then_some(one.command_number),
         is_id_known: one.is_id_known,
         former_id: Some(one.former_id).filter(|id| *id != 0),
     });
@@ -319,7 +319,8 @@ impl Reads for ReplicaCatchUpWaitService {
                 node: one.node.0,
                 connection_id: one.connection_id,
                 user: one.user,
-                is_busy: one.is_busy,
+                is_busy: one.command_number.is_some(),
+                command_number: one.command_number.unwrap_or(0),
                 is_id_known: one.is_id_known,
                 former_id: one.former_id.unwrap_or_default(),
             });

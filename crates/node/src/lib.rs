@@ -21,6 +21,7 @@ mod follow;
 mod fresh_reads;
 mod history;
 pub mod http;
+mod interruptions;
 mod metrics;
 mod monitor;
 mod node;

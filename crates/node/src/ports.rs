@@ -26,6 +26,7 @@ use crate::core::handles::RaftReader;
 use crate::core::log::RaftLogTransactionReader;
 use crate::core::server::ManagedServer;
 use crate::feature_state::FeatureState;
+use crate::interruptions::NodeInterruptions;
 use crate::outcome::{accepted_by_connection, effects_of, is_epoch_over};
 use crate::password_cache::{self, LocalAccountLookup, MysqlPasswordVerifier};
 use crate::peer_silence::peer_silence_timeout;
@@ -233,6 +234,7 @@ pub(crate) fn start_proxy<N: Net>(
     let handlers = ProxyRequestHandlers {
         accounts: services.accounts.clone(),
         verifier: accounts.clone(),
+        interruptions: NodeInterruptions::new(context, services.own_gate),
         outcomes: Arc::new(RaftCommitOutcomeLookup {
             raft: context.raft.clone(),
             applied: context.raft.applied(),
@@ -257,6 +259,7 @@ pub(crate) fn start_proxy<N: Net>(
             requires_rollback: config.applications.require_rollback,
         },
         outcomes: handlers.outcomes.clone(),
+        interruptions: Arc::new(handlers.interruptions.clone()),
         accounts: accounts.clone(),
         peer_contacts: services.peer_contacts,
         table_changes: services.table_changes,

@@ -37,6 +37,7 @@ use crate::core::start::joining::ClusterJoinTask;
 use crate::follow;
 use crate::fresh_reads;
 use crate::http;
+use crate::interruptions::NodeInterruptions;
 use crate::monitor;
 use crate::outcome::service::{CommitOutcomeService, router as outcome_router};
 use crate::password_cache::LocalAccountLookup;
@@ -89,7 +90,7 @@ pub(crate) fn start_components<N: Net, H: Host>(
     mut registry: Registry,
     inputs: mpsc::Receiver<RoleInput>,
 ) -> NodeShutdownHandles {
-    let local_feed = listeners.local_feed_endpoint();
+    let (local_feed, applications) = (listeners.local_feed_endpoint(), listeners.applications);
     let (net, host) = (mysqld.net, mysqld.host);
     let server = &ManagedServer::new(context, net, host, &local_feed, Box::new(SettleCutover));
     // Only the jobs and the monitoring tasks may hold this, because capture runs until it is
@@ -114,8 +115,7 @@ pub(crate) fn start_components<N: Net, H: Host>(
         own_gate: &gate,
         peer_contacts: PeerMessages::new(context, &reports),
     };
-    let (net, ports) = (&server.net, listeners.applications);
-    let proxy = start_proxy(context, net, services, ports, tasks);
+    let proxy = start_proxy(context, &server.net, services, applications, tasks);
     feed::start(context, server, listeners.feed, listeners.local_feed, tasks);
 
     // Role control, its jobs, and the monitoring of mysqld.
@@ -133,7 +133,7 @@ pub(crate) fn start_components<N: Net, H: Host>(
 
     // Log retention, the status and cluster membership.
     LogRetentionTask::start(context, tasks);
-    let local_view = LocalNodeStatusBuilder::new(context, gate, proxy.clone());
+    let local_view = LocalNodeStatusBuilder::new(context, gate.clone(), proxy.clone());
     let status = ClusterViewBuilder::start(local_view.clone(), reports, context, tasks);
     let membership = MembershipController::start(context, tasks);
     ClusterJoinTask::start(context, &membership, tasks);
@@ -152,6 +152,7 @@ pub(crate) fn start_components<N: Net, H: Host>(
             exporter,
             server: server.clone(),
             accounts,
+            interruptions: NodeInterruptions::new(context, &gate),
             tables: verifier,
             server_validator: LocalErrantGtidHandler::new(context, server.clone()),
             statements,

@@ -13,6 +13,7 @@ pub(crate) mod read_guard;
 pub(crate) mod throttle;
 
 mod admission;
+mod demotion;
 mod hosts;
 mod orphans;
 mod service;
@@ -27,9 +28,10 @@ use quorate_net::{BoxIo, ClusterTls, IncomingConnections, Listener};
 use quorate_types::Epoch;
 use tokio::sync::{mpsc, watch};
 
-use crate::CommitTicketIssuer;
 use crate::accept::accept_loop;
+use crate::{CancelledStatements, CommitTicketIssuer};
 use admission::{AdmissionControl, AdmittedSessionKind};
+use demotion::Demotion;
 use dependencies::GateDependencies;
 use hosts::MysqldConnector;
 use service::GateConnectionHandler;
@@ -66,6 +68,7 @@ impl Gate {
         };
         let service = Arc::new(GateConnectionHandler {
             metrics: parts.metrics.port("gate"),
+            demotion: Demotion::new(parts.server_sessions.clone()),
             mysqld: MysqldConnector::new(Arc::clone(&parts)),
             silent_peers: SilentPeerDetector::new(Arc::clone(&parts)),
             parts,
@@ -150,6 +153,13 @@ impl GateHandle {
         };
         // This handle owns a sender, so the wait cannot fail.
         let _ = self.open.subscribe().wait_for(is_drained).await;
+    }
+
+    /// Returns the statements that users had cancelled when this node's server was demoted from the primary of `epoch`,
+    /// or `None` if that is unknown. Only the last such epoch is remembered.
+    pub async fn cancelled_statements(&self, epoch: Epoch) -> Option<CancelledStatements> {
+        let service = self.service.upgrade()?;
+        service.demotion.cancelled_statements(epoch).await
     }
 
     /// Stops admitting new sessions in this epoch, or resumes admission if `None`.

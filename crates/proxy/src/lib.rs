@@ -36,9 +36,11 @@ mod accept;
 mod account_snapshot;
 mod backend;
 mod cached_watch;
+mod cancellation;
 mod client_process;
 mod fresh;
 mod gate;
+mod interruptions;
 mod login;
 mod metrics;
 mod packets;
@@ -56,6 +58,7 @@ pub use account_snapshot::{AccountSnapshot, AccountsVersion};
 pub use backend::clone_tunnel::{CloneTunnel, CloneTunnelError};
 pub use backend::dial::GateAddressResolver;
 pub use backend::drain::{DrainStage, PortDrain};
+pub use cancellation::{Cancellation, CancelledCommand};
 pub use client_process::ClientProcess;
 pub use fresh::FreshReadSource;
 pub use fresh::error::FreshReadError;
@@ -65,6 +68,7 @@ pub use gate::dependencies::{
 };
 pub use gate::throttle::WriteThrottle;
 pub use gate::{Gate, GateHandle};
+pub use interruptions::{decode_cancelled, encode_cancelled};
 pub use login::FrontendConfig;
 pub use login::proxy_header::skip_proxy_header;
 pub use metrics::ProxyMetrics;
@@ -74,10 +78,10 @@ pub use sql::split::local_views::{ServerDependentViewNames, ViewDefinition};
 pub use sql::stored_programs::StoredPrograms;
 pub use standalone::{ProxyPortService, STANDALONE, address_of_proxy};
 pub use traits::{
-    AccountVerifier, ClusterWatch, CommitOutcomes, CommitTicket, CommitTicketIssuer,
-    ConnectionClass, ConnectionPermit, LoggedCommit, LoginCheckError,
-    MysqldNotAcceptingClientsError, MysqldSessionControl, OnlineAlterStep, OnlineAlterStepResult,
-    OnlineSchemaChanges, RoleWatch, StreamConnector, TicketedConnection,
+    AccountVerifier, CancelledStatements, ClusterWatch, CommitOutcomes, CommitTicket,
+    CommitTicketIssuer, ConnectionClass, ConnectionPermit, Interruptions, LoggedCommit,
+    LoginCheckError, MysqldNotAcceptingClientsError, MysqldSessionControl, OnlineAlterStep,
+    OnlineAlterStepResult, OnlineSchemaChanges, RoleWatch, StreamConnector, TicketedConnection,
 };
 
 #[cfg(test)]

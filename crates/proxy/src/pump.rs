@@ -89,6 +89,10 @@ impl ForwardingBuffer {
         self.start == self.end
     }
 
+    pub(crate) fn buffered(&self) -> &[u8] {
+        &self.bytes[self.start..self.end]
+    }
+
     pub(crate) fn clear(&mut self) {
         self.start = self.end;
     }

@@ -45,10 +45,12 @@ mod state;
 mod statement_ids;
 mod table_definition;
 mod tracker;
+mod waiting_command;
 
 use futures_util::future::join;
 use quorate_net::BoxIo;
 
+use crate::Cancellation;
 use crate::backend::BackendConnection;
 use crate::backend::drain::{DrainStage, SHUTDOWN_LABEL};
 use crate::backend::port_kind::{PortKind, is_primary_alive};
@@ -56,24 +58,21 @@ use crate::backend::proxy::Proxy;
 use crate::login::authenticate::ClientAccount;
 use crate::packets::disconnect::{close_idle_session, close_with_error};
 use crate::packets::error_packet::{self, AutomaticRetry};
-use crate::packets::frames::{HEADER_BYTES, packet};
+use crate::packets::frames::HEADER_BYTES;
 use crate::pump::ForwardingStopReason;
 use crate::rare_event::rare_event;
-use crate::sql::kill::KillStatement;
 pub(crate) use drain::{Departure, not_executed_message, refusal_message, rolled_back_message};
 use drain::{SessionActivity, SessionDrain};
 use error::{CloseReason, Interrupt, MigrationError};
-use kill::LocalKill;
 use lost_transaction::LostTransaction;
 use migration::Migration;
 pub(crate) use pass_through::PassThroughActivity;
 use reads::ReadRouter;
-use refusal::{reject_unsent, respond_in_lost_transaction};
+use refusal::{reject_unsent, report_cancellation, respond_in_lost_transaction};
 use relay::SessionRelay;
 use relogin::Relogin;
 use route::{Action, CommandStage, Delivery, PendingCommand, PreStep};
 use schema_change::SchemaChanges;
-use statement_ids::is_connection_error;
 
 const NO_BINLOG_DUMP: &str = "Quorate: this proxy serves no binlog. Connect to the feed of a node, or to its read-write port";
 
@@ -202,14 +201,40 @@ impl<'s, 'p> ClientSession<'s, 'p> {
     /// Performs the next action for the pending command, or forwards bytes if there is none.
     async fn step(&mut self) -> Result<(), Interrupt> {
         self.drain.check(self.relay)?;
-        let Some(mut command) = self.pending.take() else {
+        let Some(command) = self.pending.take() else {
+            self.relay.waiting.end();
             return self.forward().await;
         };
+        self.relay.waiting.begin();
         let action = self.relay.tracker.route(&command.packet, command.stage);
+        if action != Action::WaitForSwitchover
+            && let Some(cancellation) = self.cancellation(&command).await
+        {
+            return Box::pin(report_cancellation(self.relay, &command, cancellation)).await;
+        }
+        self.perform(action, command).await
+    }
+
+    /// Returns whether a user has cancelled the pending command.
+    async fn cancellation(&mut self, command: &PendingCommand) -> Option<Cancellation> {
+        let cancellation = self.relay.waiting.cancellation().await?;
+        let is_cancellable = self
+            .relay
+            .state()
+            .is_cancellable(&command.packet[HEADER_BYTES..]);
+        // An online schema change that has begun continues without its session.
+        (is_cancellable && !self.schema_changes.is_pending()).then_some(cancellation)
+    }
+
+    async fn perform(
+        &mut self,
+        action: Action,
+        mut command: PendingCommand,
+    ) -> Result<(), Interrupt> {
         let result = match action {
             Action::RouteRead => return self.route_read(command.packet).await,
             Action::WaitForSwitchover => {
-                command.on_delay();
+                self.relay.delay(&mut command);
                 self.wait_for_switchover().await
             }
             Action::Respond(response) => {
@@ -255,7 +280,10 @@ impl<'s, 'p> ClientSession<'s, 'p> {
                     Err(interrupt) => Err(interrupt),
                 }
             }
-            Action::Send(Delivery::Kill(kill)) => return Box::pin(self.kill(command, kill)).await,
+            Action::Send(Delivery::Kill(kill)) => {
+                let (relay, unsent) = (&mut *self.relay, &mut self.pending);
+                return Box::pin(kill::execute(relay, self.account, command, kill, unsent)).await;
+            }
             Action::Send(delivery) => return self.send(command, delivery).await,
             // A pending command is always complete, and has already left the pump's buffer.
             Action::Forward | Action::Reassemble => {
@@ -339,40 +367,6 @@ impl<'s, 'p> ClientSession<'s, 'p> {
         Box::pin(self.relay.client.wait_for(lost, resumed)).await
     }
 
-    async fn kill(
-        &mut self,
-        command: PendingCommand,
-        kill: KillStatement,
-    ) -> Result<(), Interrupt> {
-        match kill::prepare(
-            self.relay,
-            self.account,
-            &command.packet[HEADER_BYTES..],
-            kill,
-        )
-        .await
-        {
-            Ok(LocalKill::Unchanged) => self.send(command, Delivery::Kill(kill)).await,
-            Ok(LocalKill::Replaced(sql)) => {
-                let relay = &mut *self.relay;
-                relay.tracker.on_sending(&command.packet[HEADER_BYTES..]);
-                let payload = &command.packet[HEADER_BYTES..];
-                let replacement = packet(0, &relay.state().replacement_query(payload, &sql));
-                relay
-                    .send_to_server(&command, Some(&replacement), &mut self.pending)
-                    .await
-            }
-            Ok(LocalKill::Refused(text)) => {
-                let error = |sequence| error_packet::not_routed(sequence, &text);
-                reject_unsent(self.relay, &command.packet, error).await
-            }
-            Err(_) => {
-                self.pending = Some(command);
-                Err(Interrupt::ServerLost)
-            }
-        }
-    }
-
     /// Sends a command to the server, and forwards any part of the response that the pump cannot.
     async fn send(&mut self, command: PendingCommand, delivery: Delivery) -> Result<(), Interrupt> {
         let relay = &mut *self.relay;
@@ -381,16 +375,8 @@ impl<'s, 'p> ClientSession<'s, 'p> {
             return reject_unsent(relay, &command.packet, error).await;
         }
         let payload = &command.packet[HEADER_BYTES..];
-        relay.tracker.on_sending(payload);
-        let translation = relay.translate(&command.packet, delivery).await;
-        let translated = match translation {
-            Ok(translated) => translated,
-            Err(error) if is_connection_error(&error) => {
-                self.pending = Some(command);
-                return Err(Interrupt::ServerLost);
-            }
-            Err(error) => return Err(MigrationError::Translation(error).into()),
-        };
+        let translated = relay.prepare_to_send(&command, delivery, &mut self.pending);
+        let translated = translated.await?;
         // From here on the command is in flight. If the server is lost, the Raft log determines its
         // outcome, unless an online schema change is waiting for its result.
         if let (Delivery::SchemaChange, Some(translated)) = (delivery, translated.as_deref()) {
@@ -431,8 +417,9 @@ impl<'s, 'p> ClientSession<'s, 'p> {
 
     /// Continues the session on another server after its backend connection was lost.
     async fn recover(&mut self) -> Result<(), CloseReason> {
-        if let Some(command) = &mut self.pending {
-            command.on_delay();
+        match &mut self.pending {
+            Some(command) => self.relay.delay(command),
+            None => self.relay.waiting.end(),
         }
         let (proxy, lost) = (self.relay.proxy, self.relay.server.served_by);
         if self.relay.port.is_writable()

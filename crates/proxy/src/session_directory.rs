@@ -5,7 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use parking_lot::Mutex;
-use quorate_types::NodeId;
+use quorate_types::{Epoch, NodeId};
+
+use crate::backend::BackendPrimaryOrReplica;
+use crate::cancellation::{CancelledCommand, CommandStatus};
 
 /// One connection of a session to a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,7 +19,8 @@ pub struct SessionConnection {
     /// The id that the server has assigned to the connection.
     pub connection_id: u32,
     pub user: String,
-    pub is_busy: bool,
+    /// The number of the command whose response the client is waiting for, if any. Older nodes report any as 0.
+    pub command_number: Option<u64>,
     /// Whether the client may have read `connection_id` through the read-only port.
     pub is_id_known: bool,
     /// The connection id that the client may have read before the session migrated.
@@ -27,7 +31,7 @@ pub struct SessionConnection {
 #[derive(Debug, Default)]
 pub(crate) struct SessionIdentity {
     pub(crate) id: u32,
-    pub(crate) is_busy: AtomicBool,
+    pub(crate) command: CommandStatus,
     pub(crate) is_id_known: AtomicBool,
     /// Zero if there is none.
     pub(crate) former_id: AtomicU32,
@@ -45,7 +49,14 @@ impl SessionIdentity {
 
 /// A session id, the node of a server, and that server's connection id.
 type ConnectionKey = (u32, NodeId, u32);
-type Entries = BTreeMap<ConnectionKey, (Arc<SessionIdentity>, String)>;
+type Entries = BTreeMap<ConnectionKey, Entry>;
+
+#[derive(Debug)]
+struct Entry {
+    session: Arc<SessionIdentity>,
+    user: String,
+    served_by: BackendPrimaryOrReplica,
+}
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SessionDirectory(Arc<Mutex<Entries>>);
@@ -54,18 +65,38 @@ pub(crate) struct SessionDirectory(Arc<Mutex<Entries>>);
 #[derive(Debug)]
 pub(crate) struct ConnectionListing(SessionDirectory, ConnectionKey);
 
+/// The sessions that a `KILL` may refer to. They send no delayed command until this is dropped.
+#[derive(Debug)]
+pub(crate) struct UnansweredKill(Vec<Arc<SessionIdentity>>);
+
+/// Returns the connections that have `id` as their own id, or as the id or the former id of their session.
+fn matching(entries: &Entries, id: u32) -> impl Iterator<Item = &Entry> {
+    let matches = entries.iter().filter(move |(key, entry)| {
+        key.0 == id || key.2 == id || entry.session.former_id() == Some(id)
+    });
+    matches.map(|(_, entry)| entry)
+}
+
+fn of_session(entries: &Entries, id: u32) -> impl Iterator<Item = &Entry> {
+    let connections = entries.range((id, NodeId(0), 0)..=(id, NodeId(u64::MAX), u32::MAX));
+    connections.map(|(_, entry)| entry)
+}
+
 impl SessionDirectory {
     pub(crate) fn list(
         &self,
         session: &Arc<SessionIdentity>,
         user: &str,
-        node: NodeId,
+        served_by: BackendPrimaryOrReplica,
         connection_id: u32,
     ) -> ConnectionListing {
-        let key = (session.id, node, connection_id);
-        self.0
-            .lock()
-            .insert(key, (session.clone(), user.to_owned()));
+        let key = (session.id, served_by.node(), connection_id);
+        let entry = Entry {
+            session: session.clone(),
+            user: user.to_owned(),
+            served_by,
+        };
+        self.0.lock().insert(key, entry);
         ConnectionListing(self.clone(), key)
     }
 
@@ -73,24 +104,54 @@ impl SessionDirectory {
     /// connections.
     pub(crate) fn find(&self, id: u32) -> Vec<SessionConnection> {
         let entries = self.0.lock();
-        let matches = entries.iter().filter(|(key, (session, _))| {
-            key.0 == id || key.2 == id || session.former_id() == Some(id)
-        });
-        let sessions: Vec<u32> = matches.map(|(key, _)| key.0).collect();
+        let sessions: Vec<u32> = matching(&entries, id).map(|one| one.session.id).collect();
         let found = entries.iter().filter(|(key, _)| sessions.contains(&key.0));
         found
             .map(
-                |(&(session_id, node, connection_id), (session, user))| SessionConnection {
+                |(&(session_id, node, connection_id), entry)| SessionConnection {
                     session_id,
                     node,
                     connection_id,
-                    user: user.clone(),
-                    is_busy: session.is_busy.load(Ordering::Relaxed),
-                    is_id_known: session.is_id_known.load(Ordering::Relaxed),
-                    former_id: session.former_id(),
+                    user: entry.user.clone(),
+                    command_number: entry.session.command.number(),
+                    is_id_known: entry.session.is_id_known.load(Ordering::Relaxed),
+                    former_id: entry.session.former_id(),
                 },
             )
             .collect()
+    }
+
+    /// Announces a `KILL` of `id` to the sessions that it may refer to.
+    pub(crate) fn begin_kill(&self, id: u32) -> UnansweredKill {
+        let entries = self.0.lock();
+        let sessions = matching(&entries, id).map(|one| one.session.clone());
+        UnansweredKill(sessions.inspect(|one| one.command.begin_kill()).collect())
+    }
+
+    /// Returns `false` if the session is not on this proxy.
+    pub(crate) fn cancel(&self, command: CancelledCommand) -> bool {
+        let entries = self.0.lock();
+        let found = of_session(&entries, command.session_id).next();
+        let cancel = |one: &Entry| {
+            one.session
+                .command
+                .cancel(command.command_number, command.cancellation)
+        };
+        found.map(cancel).is_some()
+    }
+
+    /// Returns whether a session has a command, and has yet to leave the primary of an epoch before `epoch`.
+    pub(crate) fn is_migrating_to(&self, session_id: u32, epoch: Epoch) -> bool {
+        of_session(&self.0.lock(), session_id).any(|one| {
+            matches!(one.served_by, BackendPrimaryOrReplica::Primary(own) if own < epoch)
+                && one.session.command.number().is_some()
+        })
+    }
+}
+
+impl Drop for UnansweredKill {
+    fn drop(&mut self) {
+        self.0.iter().for_each(|one| one.command.end_kill());
     }
 }
 

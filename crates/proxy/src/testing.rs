@@ -29,9 +29,10 @@ use crate::packets::frames::HEADER_BYTES;
 pub(crate) use crate::packets::frames::packet;
 use crate::pump::PumpHooks;
 use crate::{
-    AccountLister, AccountSnapshot, AccountVerifier, ClusterWatch, CommitOutcomes, FrontendConfig,
-    Gate, GateDependencies, GateHandle, GateHostSettings, LoggedCommit, LoginCheckError,
-    MysqldSessionControl, Proxy, ProxyDependencies, ProxyHandle, ProxySettings, RoleWatch,
+    AccountLister, AccountSnapshot, AccountVerifier, Cancellation, CancelledStatements,
+    ClusterWatch, CommitOutcomes, FrontendConfig, Gate, GateDependencies, GateHandle,
+    GateHostSettings, Interruptions, LoggedCommit, LoginCheckError, MysqldSessionControl, Proxy,
+    ProxyDependencies, ProxyHandle, ProxySettings, RoleWatch,
 };
 
 pub(crate) const CLUSTER: ClusterId = ClusterId(0xc1);
@@ -386,6 +387,12 @@ impl CommitOutcomes for FakeUnknownCommitOutcomes {
     }
 }
 
+impl Interruptions for FakeUnknownCommitOutcomes {
+    fn cancelled_statements(&self, _: Epoch) -> BoxFuture<'_, Option<CancelledStatements>> {
+        ready(None).boxed()
+    }
+}
+
 /// Treats the nodes below 9 as members, and lets a closure decide which may clone.
 pub(crate) struct FakeClonePermits<F>(pub(crate) F);
 
@@ -481,13 +488,14 @@ impl MysqldSessionControl for FakeSessions {
         ready(self.open.load(Ordering::SeqCst) > 0).boxed()
     }
 
-    fn stop_all_statements(&self) -> BoxFuture<'_, ()> {
+    fn stop_all_statements(&self) -> BoxFuture<'_, Option<BTreeMap<u32, Cancellation>>> {
         async {
             if let Some(time) = self.stop_duration {
                 tokio::time::sleep(time).await;
                 let open = self.open.load(Ordering::SeqCst);
                 self.open_when_stopped.lock().push(open);
             }
+            Some(BTreeMap::new())
         }
         .boxed()
     }
@@ -551,6 +559,7 @@ pub(crate) fn proxy_parts(net: &impl Net, role: &FakeRole, node: NodeId) -> Prox
         settings: ProxySettings::default(),
         frontend: FrontendConfig::default(),
         outcomes: Arc::new(FakeUnknownCommitOutcomes),
+        interruptions: Arc::new(FakeUnknownCommitOutcomes),
         accounts: Arc::new(FakeAccounts),
         peer_contacts: Arc::new(FakePeerContacts::default()),
         table_changes: None,

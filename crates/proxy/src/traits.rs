@@ -1,6 +1,7 @@
 //! The traits through which the proxy and the gate reach the rest of the node. The `node` crate
 //! implements them.
 
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use quorate_types::{
 };
 use tokio::sync::watch;
 
-use crate::{AccountSnapshot, FreshReadSource, StoredPrograms};
+use crate::{AccountSnapshot, Cancellation, CancelledCommand, FreshReadSource, StoredPrograms};
 
 /// The object-safe subset of [`Net`] that the proxy and the gate need.
 pub trait StreamConnector: Send + Sync + 'static {
@@ -175,6 +176,21 @@ pub trait CommitOutcomes: Send + Sync + 'static {
         _writer: Option<TicketedConnection>,
     ) -> BoxFuture<'_, Option<TransactionChangeSummary>> {
         ready(None).boxed()
+    }
+}
+
+/// The statements that users had cancelled when their server was demoted, by the server's connection id.
+pub type CancelledStatements = Arc<BTreeMap<u32, Cancellation>>;
+
+/// Exchanges with the nodes what a proxy cannot see of an interrupted statement.
+pub trait Interruptions: Send + Sync + 'static {
+    /// Asks the primary of an epoch that has ended. Returns `None` if its node does not know, or does not respond.
+    fn cancelled_statements(&self, epoch: Epoch) -> BoxFuture<'_, Option<CancelledStatements>>;
+
+    /// Reports to the other nodes that mysqld has accepted a `KILL` of a session on their ports. Omits those that do
+    /// not respond quickly.
+    fn report_kill(&self, _command: CancelledCommand) -> BoxFuture<'_, ()> {
+        ready(()).boxed()
     }
 }
 
@@ -369,9 +385,10 @@ pub trait MysqldSessionControl: Send + Sync + 'static {
     /// client's pipelined commands, and could commit the transaction without that statement.
     fn kill_session(&self, id: u32) -> BoxFuture<'_, bool>;
 
-    /// Kills all application sessions that are running a statement.
-    fn stop_all_statements(&self) -> BoxFuture<'_, ()> {
-        ready(()).boxed()
+    /// Kills all application sessions that are running a statement. Returns those that users had cancelled already, or
+    /// `None` if mysqld does not respond.
+    fn stop_all_statements(&self) -> BoxFuture<'_, Option<BTreeMap<u32, Cancellation>>> {
+        ready(None).boxed()
     }
 
     /// Returns whether the session has an open transaction that is not being rolled back. Never

@@ -281,6 +281,7 @@ fn new_proxy(
             requires_rollback: settings.requires_rollback,
         },
         outcomes: remote.clone(),
+        interruptions: remote.clone(),
         accounts: remote.clone(),
         peer_contacts: remote.clone(),
         table_changes: settings.alters_online.then_some(remote as _),

@@ -9,18 +9,19 @@ use futures_util::future::BoxFuture;
 use quorate_binlog::{TableAffectedRows, TransactionChangeSummary};
 use quorate_net::Endpoint;
 use quorate_proxy::{
-    AccountSnapshot, AccountVerifier, ClusterWatch, CommitOutcomes, FreshReadError,
-    FreshReadSource, GateAddressResolver, LastPeerContact, LoggedCommit, LoginCheckError,
-    OnlineAlterStep, OnlineAlterStepResult, OnlineSchemaChanges, PeerContacts,
-    ServerDependentViewNames, StoredPrograms, TicketedConnection,
+    AccountSnapshot, AccountVerifier, CancelledStatements, ClusterWatch, CommitOutcomes,
+    FreshReadError, FreshReadSource, GateAddressResolver, Interruptions, LastPeerContact,
+    LoggedCommit, LoginCheckError, OnlineAlterStep, OnlineAlterStepResult, OnlineSchemaChanges,
+    PeerContacts, ServerDependentViewNames, StoredPrograms, TicketedConnection, decode_cancelled,
 };
 use quorate_schema_change::CLIENT_SETTINGS;
 use quorate_types::{
     ClusterView, Epoch, Gtid, LogIndex, NodeId, ReadFreshness, SchemaChangeSpec, Secret,
 };
 use quorate_wire::v1::{
-    CheckSizeRequest, CommitsRequest, EffectsRequest, HasSnapshotRequest, LocalNamesRequest,
-    Nothing, ProxyAccountReply, ProxyAccountRequest, ShownRequest, effects_reply, proxy_view,
+    CancelledRequest, CheckSizeRequest, CommitsRequest, EffectsRequest, HasSnapshotRequest,
+    LocalNamesRequest, Nothing, ProxyAccountReply, ProxyAccountRequest, ShownRequest,
+    effects_reply, proxy_view,
 };
 use tokio::sync::watch;
 use tonic::Status;
@@ -168,6 +169,20 @@ impl CommitOutcomes for RemoteServices {
             })
         }
         .boxed()
+    }
+}
+
+impl Interruptions for RemoteServices {
+    fn cancelled_statements(&self, epoch: Epoch) -> BoxFuture<'_, Option<CancelledStatements>> {
+        let request = CancelledRequest {
+            epoch: Some(epoch.into()),
+        };
+        let call = self
+            .cluster
+            .call(epoch.0.leader.node, move |mut node| async move {
+                node.cancelled(request).await
+            });
+        call.map(|reply| reply.ok().map(decode_cancelled)).boxed()
     }
 }
 

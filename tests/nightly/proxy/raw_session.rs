@@ -40,6 +40,8 @@ pub(super) enum StatementResult {
 
 pub(super) struct RawSession {
     stream: PacketStream,
+    /// The id in the greeting.
+    pub(super) connection_id: u32,
     has_attributes: bool,
     /// Whether the last status flags showed an open transaction.
     pub(super) in_transaction: bool,
@@ -70,9 +72,10 @@ impl RawSession {
             tls,
         )
         .await;
-        let (io, _) = opened.expect("failed to log in").0.into_io();
+        let (stream, greeting) = opened.expect("failed to log in");
         Self {
-            stream: PacketStream::new(io, 2 * MAX_PAYLOAD),
+            stream: PacketStream::new(stream.into_io().0, 2 * MAX_PAYLOAD),
+            connection_id: greeting.connection_id,
             has_attributes: capabilities & QUERY_ATTRIBUTES != 0,
             in_transaction: false,
         }

@@ -172,6 +172,7 @@ mod tests {
         all.map(|(id, (user, state))| ProcessListEntry {
             id,
             user: user.to_owned(),
+            command: "Query".to_owned(),
             state: state.to_owned(),
             statement: String::new(),
         })

@@ -67,6 +67,7 @@ mod tests {
         ProcessListEntry {
             id: 1,
             user: user.to_owned(),
+            command: "Query".to_owned(),
             state: state.to_owned(),
             statement: statement.to_owned(),
         }

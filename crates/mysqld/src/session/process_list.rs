@@ -13,9 +13,20 @@ const INTERNAL_USERS: [&str; 3] = ["system user", "event_scheduler", "unauthenti
 pub(crate) struct ProcessListEntry {
     pub(crate) id: u64,
     pub(crate) user: String,
+    pub(crate) command: String,
     pub(crate) state: String,
     /// The first 100 characters of the running statement.
     pub(crate) statement: String,
+}
+
+/// What had happened to a client's statement before the node killed its session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StatementState {
+    Running,
+    /// The statement was being rolled back after `KILL QUERY`.
+    Cancelled,
+    /// The session had been killed already.
+    Killed,
 }
 
 impl ProcessListEntry {
@@ -61,21 +72,64 @@ impl AdminSession {
         Ok(sessions.len())
     }
 
-    /// Kills the sessions of all clients that are running a statement, and returns their number.
+    /// Kills the sessions of all clients that are running a statement, and returns them.
     /// After `KILL QUERY`, mysqld would continue with a `COMMIT` that the client has already sent.
     ///
     /// Idle sessions keep their locks. Sessions that wait for a table lock or a named lock are
     /// killed first, so that they do not get it from another killed session.
-    pub async fn kill_busy_client_sessions(&mut self) -> Result<usize, AdminSessionError> {
+    pub async fn kill_busy_client_sessions(
+        &mut self,
+    ) -> Result<Vec<(u64, StatementState)>, AdminSessionError> {
         let mut sessions = self.process_list().await?;
         sessions.retain(|session| {
             !session.statement.is_empty() && !session.is_node_session() && !session.is_internal()
         });
+        let cancelled = self.cancelled_statements(&sessions).await;
         sessions.sort_by_key(|session| !session.state.ends_with(" lock"));
         for session in &sessions {
             self.kill_client_session(session.id).await?;
         }
-        Ok(sessions.len())
+        let cancelled = cancelled?;
+        let states = sessions.iter().map(|session| match session.id {
+            id if session.command == "Killed" => (id, StatementState::Killed),
+            id if cancelled.contains(&id) => (id, StatementState::Cancelled),
+            id => (id, StatementState::Running),
+        });
+        Ok(states.collect())
+    }
+
+    /// Returns the sessions whose current statement is being rolled back after `KILL QUERY`. Finds none without the
+    /// Performance Schema.
+    ///
+    /// The process list shows any rollback as `query end`. Only the count of errors shows the cause, because mysqld
+    /// raises error 1317 before the rollback. Its time is rounded to seconds, so a statement also counts if the one
+    /// before it was cancelled up to a second before its start.
+    async fn cancelled_statements(
+        &mut self,
+        sessions: &[ProcessListEntry],
+    ) -> Result<Vec<u64>, AdminSessionError> {
+        let ending = sessions.iter().filter(|one| one.state == "query end");
+        let ids: Vec<_> = ending.map(|one| one.id.to_string()).collect();
+        if ids.is_empty() {
+            return Ok(Vec::new());
+        }
+        let action = "find the cancelled statements";
+        let sql = format!(
+            "SELECT t.PROCESSLIST_ID FROM performance_schema.threads t \
+             STRAIGHT_JOIN performance_schema.events_statements_current s \
+             ON s.THREAD_ID = t.THREAD_ID AND s.NESTING_EVENT_LEVEL = 0 \
+             STRAIGHT_JOIN performance_schema.events_errors_summary_by_thread_by_error e \
+             ON e.THREAD_ID = t.THREAD_ID AND e.ERROR_NUMBER = 1317 \
+             WHERE t.PROCESSLIST_ID IN ({}) \
+             AND UNIX_TIMESTAMP(e.LAST_SEEN) + 0.5 >= UNIX_TIMESTAMP(NOW(6)) - s.TIMER_WAIT / 1e12",
+            ids.join(", ")
+        );
+        let result = self.run(action, &sql).await?;
+        let ids = result
+            .rows
+            .iter()
+            .map(|row| required_column(action, row, 0));
+        ids.collect()
     }
 
     pub(crate) async fn process_list(
@@ -84,10 +138,11 @@ impl AdminSession {
         let action = "read the process list";
         let result = self.run(action, "SHOW PROCESSLIST").await?;
         let listed = result.rows.iter().map(|row| {
-            let [_, user, _, _, _, _, state, statement] = row.texts();
+            let [_, user, _, _, command, _, state, statement] = row.texts();
             Ok(ProcessListEntry {
                 id: required_column(action, row, 0)?,
                 user,
+                command,
                 state,
                 statement,
             })

@@ -394,6 +394,7 @@ mod tests {
         let session = |user: &str, state: &str, statement: &str| ProcessListEntry {
             id: 7,
             user: user.to_owned(),
+            command: "Query".to_owned(),
             state: state.to_owned(),
             statement: statement.to_owned(),
         };

@@ -43,6 +43,7 @@ use crate::core::server::ServerHandle;
 use crate::core::server::errant::LocalErrantGtidHandler;
 use crate::feature_state::FeatureState;
 use crate::follow::FollowHandler;
+use crate::interruptions::NodeInterruptions;
 use crate::password_cache::LocalAccountLookup;
 use crate::rpc::{
     RpcResult, forwarding_error, invalid, require_node_caller, require_same_cluster, unavailable,
@@ -70,6 +71,7 @@ pub(crate) struct MysqldRequestHandlers {
     pub(crate) exporter: BinlogExporter,
     pub(crate) server: Arc<dyn ServerHandle>,
     pub(crate) accounts: LocalAccountLookup,
+    pub(crate) interruptions: NodeInterruptions,
     pub(crate) tables: ConsistencyChecker,
     pub(crate) server_validator: LocalErrantGtidHandler,
     pub(crate) statements: StatementsService,

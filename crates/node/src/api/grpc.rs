@@ -9,6 +9,7 @@ use quorate_net::{BoxIo, ClusterTls, Listener};
 use quorate_wire::v1::admin_server::AdminServer;
 use quorate_wire::v1::backup_server::BackupServer;
 use quorate_wire::v1::catalog_server::CatalogServer;
+use quorate_wire::v1::interruptions_server::InterruptionsServer;
 use quorate_wire::v1::outcomes_server::OutcomesServer;
 use quorate_wire::v1::passwords_server::PasswordsServer;
 use quorate_wire::v1::reads_server::ReadsServer;
@@ -26,6 +27,7 @@ use crate::api::admin::AdminService;
 use crate::api::catalog::CatalogService;
 use crate::core::peers::handshakes::accept_tls;
 use crate::fresh_reads::ReplicaCatchUpWaitService;
+use crate::interruptions::InterruptionsService;
 use crate::outcome::service::CommitOutcomeService;
 use crate::password_cache::PasswordCacheService;
 
@@ -64,10 +66,15 @@ impl GrpcServer {
         let statements = StatementsServer::new(admin.handlers.statements.clone());
         let passwords =
             PasswordCacheService::new(&admin.context, &admin.proxy, &admin.handlers.accounts);
+        let interruptions = InterruptionsServer::new(InterruptionsService {
+            local: admin.handlers.interruptions.clone(),
+            proxy: admin.proxy.clone(),
+        });
         let routes = Routes::new(raft_service)
             .add_service(AdminServer::new(admin))
             .add_service(backup)
             .add_service(catalog)
+            .add_service(interruptions)
             .add_service(outcomes)
             .add_service(reads)
             .add_service(statements)

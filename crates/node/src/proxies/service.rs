@@ -19,10 +19,10 @@ use quorate_proxy::{
 use quorate_types::{Epoch, Gtid, LogIndex, SchemaChangeSpec};
 use quorate_wire::v1::proxies_server::Proxies;
 use quorate_wire::v1::{
-    CheckSizeReply, CheckSizeRequest, CommitsReply, CommitsRequest, EffectsReply, EffectsRequest,
-    HasSnapshotReply, HasSnapshotRequest, LocalNamesReply, LocalNamesRequest, Nothing,
-    ProxyAccountReply, ProxyAccountRequest, ProxyHoldReply, ProxyUpdate, ProxyView, ShownReply,
-    ShownRequest, commits_reply, effects_reply,
+    CancelledReply, CancelledRequest, CheckSizeReply, CheckSizeRequest, CommitsReply,
+    CommitsRequest, EffectsReply, EffectsRequest, HasSnapshotReply, HasSnapshotRequest,
+    LocalNamesReply, LocalNamesRequest, Nothing, ProxyAccountReply, ProxyAccountRequest,
+    ProxyHoldReply, ProxyUpdate, ProxyView, ShownReply, ShownRequest, commits_reply, effects_reply,
 };
 use ring::digest;
 use tokio::sync::{Semaphore, watch};
@@ -32,6 +32,7 @@ use super::tickets::TicketKey;
 use super::updates;
 use crate::core::context::NodeContext;
 use crate::fresh_reads::local_names;
+use crate::interruptions::NodeInterruptions;
 use crate::outcome::is_epoch_over;
 use crate::password_cache::{LocalAccountLookup, LookupTiming};
 use crate::rpc::{RpcResult, invalid, require_same_cluster};
@@ -50,6 +51,7 @@ const SIZE_CHECKS_MAX: usize = 2;
 pub(crate) struct ProxyRequestHandlers {
     pub(crate) accounts: LocalAccountLookup,
     pub(crate) verifier: Arc<dyn AccountVerifier>,
+    pub(crate) interruptions: NodeInterruptions,
     pub(crate) outcomes: Arc<dyn CommitOutcomes>,
     pub(crate) table_changes: Option<Arc<dyn OnlineSchemaChanges>>,
 }
@@ -212,6 +214,16 @@ impl Proxies for ProxiesService {
             true => Ok(Response::new(request.into_inner())),
             false => Err(Status::unavailable("mysqld does not respond")),
         }
+    }
+
+    async fn cancelled(&self, request: Request<CancelledRequest>) -> RpcResult<CancelledReply> {
+        let local = self
+            .handlers
+            .interruptions
+            .local_cancelled(*request.get_ref());
+        let lookup = async { Some(local.await.ok()?.into_inner()) };
+        self.respond(&request, "no such demotion is known", lookup)
+            .await
     }
 
     async fn commits(&self, request: Request<CommitsRequest>) -> RpcResult<CommitsReply> {

@@ -11,6 +11,7 @@ use quorate_types::{Epoch, NodeId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
+use crate::CancelledStatements;
 use crate::backend::pinned::PinnedSessions;
 use crate::login::passwords::PasswordCache;
 use crate::session_directory::SessionDirectory;
@@ -30,6 +31,8 @@ pub(crate) struct SharedSessionMigrationState {
     pub(crate) rejected_accounts: RecentLoginFailures,
     pub(crate) idle_migration_permits: Semaphore,
     pub(crate) first_logins: AuthCacheWarmupLimiter,
+    /// The last epoch whose primary was asked for its cancelled statements, and the reply. Locked during the request.
+    pub(crate) demotion: tokio::sync::Mutex<Option<(Epoch, CancelledStatements)>>,
     node: NodeId,
     pub(super) last_id: AtomicU32,
 }
@@ -43,6 +46,7 @@ impl SharedSessionMigrationState {
             rejected_accounts: RecentLoginFailures::default(),
             idle_migration_permits: Semaphore::new(MAX_IDLE_MIGRATIONS),
             first_logins: AuthCacheWarmupLimiter::default(),
+            demotion: tokio::sync::Mutex::default(),
             node,
             last_id: AtomicU32::new(0),
         }

@@ -33,8 +33,8 @@ use crate::metrics::{PortMetrics, ProxyMetrics, SPLIT_PORT};
 use crate::session_directory::SessionConnection;
 use crate::standalone::STANDALONE;
 use crate::{
-    AccountVerifier, ClusterWatch, CommitOutcomes, OnlineSchemaChanges, PeerContacts,
-    StreamConnector,
+    AccountVerifier, CancelledCommand, ClusterWatch, CommitOutcomes, Interruptions,
+    OnlineSchemaChanges, PeerContacts, StreamConnector,
 };
 
 /// The upper limit for a hold, whatever duration another node requests.
@@ -79,6 +79,7 @@ pub struct ProxyDependencies {
     pub local_gate: Option<GateHandle>,
     pub settings: ProxySettings,
     pub outcomes: Arc<dyn CommitOutcomes>,
+    pub interruptions: Arc<dyn Interruptions>,
     pub accounts: Arc<dyn AccountVerifier>,
     pub peer_contacts: Arc<dyn PeerContacts>,
     /// Runs online schema changes. If `None`, every `ALTER TABLE` goes to the server unchanged.
@@ -124,6 +125,11 @@ impl ProxyHandle {
     #[must_use]
     pub fn find_sessions(&self, id: u32) -> Vec<SessionConnection> {
         self.migration.directory.find(id)
+    }
+
+    /// Cancels a command of one of this proxy's sessions, after mysqld has accepted a `KILL` of it.
+    pub fn cancel(&self, command: CancelledCommand) {
+        self.migration.directory.cancel(command);
     }
 
     /// Pauses new read-write connections because a switchover is replacing the primary of this

@@ -3,9 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt;
-use futures_util::future::{BoxFuture, Shared};
-use parking_lot::Mutex;
 use quorate_net::{BoxIo, ClusterTls};
 use quorate_types::{Epoch, NodeId, Rule, error_chain};
 use tokio::sync::Notify;
@@ -21,18 +18,6 @@ use crate::gate::protocol::{
 
 /// Upper limit on how long a handshake request may ask the gate to wait until its node can serve.
 const MAX_ADMISSION_WAIT: Duration = Duration::from_secs(30);
-
-/// How long to wait for mysqld to kill all statements when the gate closes. After that, sessions
-/// are closed anyway.
-const STOP_STATEMENTS_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// An epoch for which the node has closed the gate.
-struct ClosedEpoch {
-    epoch: Epoch,
-    /// Kills all running statements.
-    stop_statements: Shared<BoxFuture<'static, ()>>,
-    revoked_sessions: u64,
-}
 
 /// The basis on which the gate serves a session. The session is closed when the grant no longer
 /// holds.
@@ -67,7 +52,6 @@ pub(super) struct AdmissionControl {
     /// The epoch in which no new sessions are admitted, set during a switchover.
     pub(super) paused_epoch: watch::Sender<Option<Epoch>>,
     orphans: OrphanedSessions,
-    closed: Mutex<Option<ClosedEpoch>>,
     /// The latest result of [`RoleWatch::may_serve_reads`], shared by all sessions.
     can_serve_reads: watch::Sender<bool>,
     new_reader: Notify,
@@ -79,37 +63,10 @@ impl AdmissionControl {
             open: SessionCounts::new(),
             paused_epoch: watch::Sender::default(),
             orphans: OrphanedSessions::new(parts.role.clone(), parts.server_sessions.clone()),
-            closed: Mutex::default(),
             new_reader: Notify::new(),
             can_serve_reads: watch::Sender::new(parts.role.may_serve_reads()),
             parts,
         }
-    }
-
-    /// Waits until the running statements of this epoch's sessions have been killed. The first
-    /// caller starts killing them. Returns the number of earlier callers.
-    ///
-    /// This must happen before any backend connection is closed. Otherwise a statement waiting for
-    /// a lock would acquire it when the holder's session closes, and run without the protection
-    /// that the lock was meant to give.
-    pub(super) async fn stop_statements_once(&self, epoch: Epoch) -> u64 {
-        let (stop_statements, earlier) = {
-            let mut closed = self.closed.lock();
-            closed.take_if(|closed| closed.epoch != epoch);
-            let closed = closed.get_or_insert_with(|| {
-                let sessions = self.parts.server_sessions.clone();
-                let stop = async move { sessions.stop_all_statements().await };
-                ClosedEpoch {
-                    epoch,
-                    stop_statements: stop.boxed().shared(),
-                    revoked_sessions: 0,
-                }
-            });
-            closed.revoked_sessions += 1;
-            (closed.stop_statements.clone(), closed.revoked_sessions - 1)
-        };
-        let _ = timeout(STOP_STATEMENTS_TIMEOUT, stop_statements).await;
-        earlier
     }
 
     /// Admits a connection, waiting for a grant for as long as its handshake request allows.

@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, Sleep, sleep, sleep_until, timeout};
 
 use super::admission::{AdmissionControl, AdmittedSessionKind, accept_handshake};
+use super::demotion::Demotion;
 use super::dependencies::GateDependencies;
 use super::hosts::MysqldConnector;
 use super::orphans::OrphanedSessionGuard;
@@ -86,6 +87,7 @@ impl SessionEnd<'_> {
 pub(super) struct GateConnectionHandler {
     pub(super) parts: Arc<GateDependencies>,
     pub(super) admission: AdmissionControl,
+    pub(super) demotion: Demotion,
     pub(super) mysqld: MysqldConnector,
     pub(super) silent_peers: SilentPeerDetector,
     pub(super) metrics: PortMetrics,
@@ -308,12 +310,20 @@ impl GateConnectionHandler {
             SessionEnd::Stopped(ForwardingStopReason::Denied) => {
                 let revoked_at = Instant::now();
                 let delay = match grant.epoch() {
-                    Some(epoch) => close_delay(self.admission.stop_statements_once(epoch).await),
+                    Some(epoch) => close_delay(self.demotion.stop_statements_once(epoch).await),
                     None => Duration::from_millis(u64::from(id.unwrap_or(0)) % CLOSE_SPREAD_MS),
                 };
                 sleep_until(revoked_at + delay).await;
             }
-            SessionEnd::Stopped(_) => {}
+            SessionEnd::Stopped(ForwardingStopReason::ServerClosed) => {
+                let paused_epoch = *self.admission.paused_epoch.borrow();
+                if let Some((epoch, id)) = grant.epoch().zip(id)
+                    && paused_epoch == Some(epoch)
+                {
+                    self.demotion.on_closed_in_pause(epoch, id);
+                }
+            }
+            SessionEnd::Stopped(ForwardingStopReason::Intercepted) => {}
         }
     }
 

@@ -171,6 +171,13 @@ pub(crate) fn rolled_back(sequence: u8, cause: RollbackCause, retry: AutomaticRe
     error(sequence, ER_LOCK_DEADLOCK, b"#40001", &text)
 }
 
+/// Builds MySQL's error for a statement that `KILL QUERY` has cancelled. No client resends a statement after it.
+pub(crate) fn interrupted(sequence: u8) -> Vec<u8> {
+    const ER_QUERY_INTERRUPTED: u16 = 1317;
+    let text = "Query execution was interrupted";
+    error(sequence, ER_QUERY_INTERRUPTED, b"#70100", text)
+}
+
 /// Builds an OK packet with these status flags and no affected rows.
 pub(crate) fn ok(sequence: u8, status: u16) -> Vec<u8> {
     ok_with_counts(sequence, status, 0, 0)

@@ -55,6 +55,10 @@ impl ClientConnection {
         !self.buffer.is_empty()
     }
 
+    pub(super) fn buffered_input(&self) -> &[u8] {
+        self.buffer.buffered()
+    }
+
     /// Returns whether the client has already sent another command, without waiting for one.
     pub(super) fn has_pipelined(&mut self) -> bool {
         matches!(self.wait_for_input().now_or_never(), Some(Ok(())))

@@ -39,6 +39,18 @@ pub(super) async fn is_statement_harmless(
     }
 }
 
+/// Resolves once a node has stopped sending status reports.
+pub(super) async fn wait_for_silence(proxy: &Proxy, node: NodeId) {
+    if node == proxy.parts.node {
+        return std::future::pending().await;
+    }
+    while let Some(heard_at) = proxy.parts.peer_contacts.last_contact(node).status_report
+        && heard_at + SILENCE > Instant::now()
+    {
+        sleep_until(heard_at + SILENCE).await;
+    }
+}
+
 /// Returns the time of a node's last report, unless it sends another one, or sends anything on the
 /// connection, or closes it.
 async fn silent_since(proxy: &Proxy, node: NodeId, connection: &mut BoxIo) -> Option<Instant> {

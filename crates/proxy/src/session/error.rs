@@ -58,6 +58,8 @@ pub(super) enum CloseReason {
     NotMigrated(Box<MigrationError>),
     /// The client keeps sending statements of a transaction that was reported as rolled back.
     RollbackMissing,
+    /// A user's `KILL` has closed the session. Its last command has committed nothing, or has had its response.
+    Killed,
     /// The command in flight has committed, as this message says, but its response is lost.
     Committed(String),
     /// On the split port, the client has received only part of a replica's result.
@@ -86,7 +88,7 @@ impl CloseReason {
     pub(super) fn label(&self, port: &PortKind) -> &'static str {
         match self {
             Self::Silent(label) | Self::WithError(label, _) => label,
-            Self::Committed(_) => "primary_changed",
+            Self::Committed(_) | Self::Killed => "primary_changed",
             Self::ReplicaReadInterrupted => "replica_unfit",
             Self::NotExecuted(_) => SHUTDOWN_LABEL,
             Self::ServerLost | Self::NotMigrated(_) | Self::RollbackMissing => {
@@ -107,6 +109,11 @@ impl CloseReason {
                  result. Reconnect to continue."
                     .to_owned(),
             ),
+            Self::Killed => Some(
+                "Quorate: this session was killed, and any open transaction was rolled back. Reconnect to \
+                 continue."
+                    .to_owned(),
+            ),
             Self::ServerLost => Some(port.server_lost_error().1.to_owned()),
             Self::RollbackMissing => Some(format!(
                 "Quorate: {ROLLBACK_REQUIRED}. Reconnect to continue."
@@ -123,7 +130,7 @@ impl CloseReason {
     pub(super) fn automatic_retry(&self, may_have_committed: bool) -> AutomaticRetry {
         match self {
             Self::ReplicaReadInterrupted => AutomaticRetry::Harmless,
-            Self::Committed(_) | Self::RollbackMissing => AutomaticRetry::Harmful,
+            Self::Committed(_) | Self::Killed | Self::RollbackMissing => AutomaticRetry::Harmful,
             _ if may_have_committed => AutomaticRetry::Harmful,
             _ => AutomaticRetry::Harmless,
         }

@@ -2,35 +2,44 @@
 //!
 //! The id is either the one that a port gave that session, or a server's. The session may be on any node's port, and may
 //! be reading from a replica. Every `KILL` runs with the client's own account, so MySQL checks the privileges.
+//! Once mysqld has accepted it, the proxy of that session sends the cancelled command to no other server.
 
 use std::io;
 use std::time::Duration;
 
 use quorate_sql::split_statements;
 use quorate_types::NodeId;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
+use super::error::Interrupt;
+use super::refusal::reject_unsent;
 use super::relay::SessionRelay;
 use super::relogin::Relogin;
+use super::route::{Delivery, PendingCommand};
 use super::state::SessionState;
-use crate::backend::BackendConnection;
 use crate::backend::migration_state::FIRST_PROXY_SESSION_ID;
 use crate::backend::proxy::Proxy;
+use crate::backend::{BackendConnection, BackendPrimaryOrReplica};
 use crate::gate::protocol::RequestedSessionKind;
 use crate::login::authenticate::ClientAccount;
+use crate::packets::error_packet;
+use crate::packets::frames::{HEADER_BYTES, packet};
 use crate::packets::response::error_code;
 use crate::session_directory::SessionConnection;
 use crate::sql::analysis::StatementInfo;
 use crate::sql::kill::KillStatement;
 use crate::sql::pin_reason::SessionPinReason;
+use crate::{Cancellation, CancelledCommand};
 
 /// The time for logging in to another server and executing the statement there.
 const REMOTE_TIMEOUT: Duration = Duration::from_secs(3);
+/// How often a `KILL` checks whether its target has reached the new primary.
+const MIGRATION_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The error for a connection that has ended already.
 const NO_SUCH_THREAD: u16 = 1094;
 
 /// The work that remains for the session's own server.
-pub(super) enum LocalKill {
+enum LocalKill {
     /// The client's command, which may fail for an unknown id.
     Unchanged,
     /// This statement takes the place of the client's command.
@@ -53,13 +62,57 @@ struct Killer<'a> {
     is_reader: bool,
 }
 
-/// Prepares the command with this payload, which has `kill` as one of its statements.
-pub(super) async fn prepare(
+/// Executes a command that has `kill` as one of its statements. It becomes `unsent` if the server is lost first.
+pub(super) async fn execute(
+    relay: &mut SessionRelay<'_>,
+    account: &ClientAccount,
+    command: PendingCommand,
+    kill: KillStatement,
+    unsent: &mut Option<PendingCommand>,
+) -> Result<(), Interrupt> {
+    relay.waiting.announce_kill(kill.id);
+    let payload = &command.packet[HEADER_BYTES..];
+    let Ok((local, target)) = prepare(relay, account, payload, kill).await else {
+        *unsent = Some(command);
+        return Err(Interrupt::ServerLost);
+    };
+    let sent = match local {
+        LocalKill::Unchanged => relay.send(&command, Delivery::Kill(kill), unsent).await,
+        LocalKill::Replaced(sql) => {
+            relay.tracker.on_sending(payload);
+            let replacement = packet(0, &relay.state().replacement_query(payload, &sql));
+            relay
+                .send_to_server(&command, Some(&replacement), unsent)
+                .await
+        }
+        LocalKill::Refused(text) => {
+            let error = |sequence| error_packet::not_routed(sequence, &text);
+            return reject_unsent(relay, &command.packet, error).await;
+        }
+    };
+    let Some(target) = target.filter(|_| unsent.is_none()) else {
+        return sent;
+    };
+    let response = match sent {
+        Ok(()) => relay.read_response().await,
+        Err(interrupt) => Err(interrupt),
+    };
+    // A lost response counts as accepted.
+    let is_error = |response: &Vec<u8>| error_code(&response[HEADER_BYTES..]).is_some();
+    if !response.as_ref().is_ok_and(is_error) && !relay.proxy.migration.directory.cancel(target) {
+        relay.proxy.parts.interruptions.report_kill(target).await;
+    }
+    relay.waiting.end();
+    Ok(relay.send_to_client(&response?).await?)
+}
+
+/// Returns the work for the session's own server, and for a single `KILL` the command that it cancels.
+async fn prepare(
     relay: &mut SessionRelay<'_>,
     account: &ClientAccount,
     payload: &[u8],
     kill: KillStatement,
-) -> io::Result<LocalKill> {
+) -> io::Result<(LocalKill, Option<CancelledCommand>)> {
     let (state, own_node) = (relay.state(), relay.server.served_by.node());
     let (text, dialect) = (state.sql_text(payload).unwrap_or_default(), state.dialect());
     let statements = split_statements(text, dialect).into_iter();
@@ -78,7 +131,7 @@ pub(super) async fn prepare(
             *statement = KillStatement { id, ..kill }.to_sql().into();
         }
     }
-    Ok(LocalKill::Replaced(statements.join(&b';')))
+    Ok((LocalKill::Replaced(statements.join(&b';')), None))
 }
 
 async fn find_everywhere(proxy: &Proxy, id: u32) -> Vec<SessionConnection> {
@@ -94,8 +147,9 @@ async fn kill_elsewhere(
     relay: &mut SessionRelay<'_>,
     account: &ClientAccount,
     kill: KillStatement,
-) -> io::Result<LocalKill> {
+) -> io::Result<(LocalKill, Option<CancelledCommand>)> {
     let (proxy, own_node) = (relay.proxy, relay.server.served_by.node());
+    wait_for_target(proxy, kill.id, relay.server.served_by).await;
     let mut listed = find_everywhere(proxy, kill.id).await;
     let killer = Killer {
         node: own_node,
@@ -105,11 +159,12 @@ async fn kill_elsewhere(
     let target = match choose_session(&listed, kill, killer) {
         Ok(target) => target,
         Err(AmbiguousId(sessions)) => {
-            return Ok(LocalKill::Refused(format!(
+            let text = format!(
                 "Quorate: connection id {} is ambiguous, because a session has read it on another server. Use the id \
                  that the driver received when it connected. The candidates are {sessions:?}",
                 kill.id
-            )));
+            );
+            return Ok((LocalKill::Refused(text), None));
         }
     };
     listed.retain(|one| Some(one.session_id) == target);
@@ -131,7 +186,7 @@ async fn kill_elsewhere(
             failure = Some(other.node);
         }
     }
-    Ok(match (local, failure) {
+    let local = match (local, failure) {
         (Some(id), _) if id == kill.id => LocalKill::Unchanged,
         (Some(id), _) => LocalKill::Replaced(with_id(id).into()),
         (None, _) if listed.is_empty() => LocalKill::Unchanged,
@@ -141,7 +196,27 @@ async fn kill_elsewhere(
              not kill it",
             kill.id
         )),
-    })
+    };
+    let cancelled = listed.first().and_then(|one| {
+        Some(CancelledCommand {
+            session_id: one.session_id,
+            command_number: one.command_number?,
+            cancellation: Cancellation::new(kill.only_query),
+        })
+    });
+    Ok((local, cancelled))
+}
+
+/// Waits while a session of this proxy is on its way to the killer's primary with a command. Only a server on which it
+/// has a connection can check the killer's privileges.
+async fn wait_for_target(proxy: &Proxy, session_id: u32, own: BackendPrimaryOrReplica) {
+    let BackendPrimaryOrReplica::Primary(epoch) = own else {
+        return;
+    };
+    let (directory, deadline) = (&proxy.migration.directory, Instant::now() + REMOTE_TIMEOUT);
+    while directory.is_migrating_to(session_id, epoch) && Instant::now() < deadline {
+        sleep(MIGRATION_POLL_INTERVAL).await;
+    }
 }
 
 /// Returns the port's id of the session that `id` refers to.
@@ -161,7 +236,10 @@ fn choose_session(
         .collect();
     candidates.dedup_by_key(|one| one.session_id);
     // Only a busy session has a query to cancel.
-    let busy: Vec<_> = candidates.iter().filter(|one| one.is_busy).collect();
+    let busy: Vec<_> = candidates
+        .iter()
+        .filter(|one| one.command_number.is_some())
+        .collect();
     match (&candidates[..], &busy[..]) {
         ([], _) => Ok(None),
         // A former id only casts doubt, because it may also name a connection that has just ended.
@@ -201,7 +279,7 @@ mod tests {
             node: NodeId(node),
             connection_id: 7,
             user: "web".to_owned(),
-            is_busy,
+            command_number: is_busy.then_some(0),
             is_id_known: true,
             former_id: None,
         }

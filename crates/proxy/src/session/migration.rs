@@ -5,6 +5,7 @@
 //! empty, and is lost otherwise. If a commit received no response, the Raft log shows whether it was
 //! accepted.
 
+mod cancelled;
 mod outcome;
 mod rebuilt_response;
 mod retry;
@@ -32,6 +33,7 @@ use crate::backend::port_kind::{PortKind, is_primary_alive};
 use crate::backend::proxy::Proxy;
 use crate::backend::route::RoutingState;
 use crate::login::authenticate::ClientAccount;
+use cancelled::wait_for_cancellation;
 use outcome::{PlannedResponse, plan_response, respond_from_log};
 
 /// Delay before an idle session migrates, so that sessions with waiting clients log in to the new
@@ -151,24 +153,42 @@ impl<'a> Migration<'a> {
                 && (retry::cannot_crash_server(state)
                     || is_statement_harmless(self.proxy, lost.node(), io, sent_at).await)
         };
+        let expects_command = pending.is_none() && relay.tracker.framing.is_between_commands();
+        let (client, waiting) = (&mut relay.client, &mut relay.waiting);
+        let client_closed = async {
+            if expects_command && client.wait_for_input().await.is_ok() {
+                waiting.delay(client.buffered_input(), state);
+            }
+            client.wait_for_close().await
+        };
         let (migrated, may_retry) = tokio::select! {
             biased;
+            reason = client_closed => return Err(reason),
             both = join(migration, may_retry) => both,
-            reason = relay.client.wait_for_close() => return Err(reason),
         };
         let (server, accepted) = migrated?;
         let writer = relay.server.ticketed();
         relay.switch_server(server);
         match response {
+            PlannedResponse::Nothing if expects_command && relay.client.has_buffered_input() => {
+                let packet = relay.client.read_packet().await?;
+                *pending = Some(PendingCommand::new(packet, CommandStage::New));
+            }
             PlannedResponse::Nothing => {}
             PlannedResponse::Ok(sequence) => send_ok(relay, sequence).await?,
             PlannedResponse::FromLog(sequence) => {
+                if accepted.is_some() {
+                    wait_for_cancellation(relay, lost, connection).await?;
+                }
                 if let Some(packet) =
                     respond_from_log(relay, sequence, accepted, may_retry, writer).await?
                 {
                     *pending = Some(PendingCommand::new(packet, CommandStage::Retry));
                 }
             }
+        }
+        if let Some(command) = pending {
+            relay.delay(command);
         }
         relay.tracker.on_migrated();
         restart_empty_transaction(relay).await

@@ -148,10 +148,12 @@ impl<'a> ReadRouter<'a> {
                     relay.client.read_packet().await?
                 }
             };
+            relay.waiting.delay(&command, &relay.tracker.state);
             if let Some(command) = self.offer(relay, command).await? {
                 *pending = Some(PendingCommand::new(command, CommandStage::New));
                 break;
             }
+            relay.waiting.end();
         }
         Ok(())
     }

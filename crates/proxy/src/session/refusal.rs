@@ -8,6 +8,8 @@ use super::continuity::Continuity;
 use super::error::{CloseReason, Interrupt};
 use super::lost_transaction::{LostTransaction, LostTransactionResponse, RefusalScope};
 use super::relay::SessionRelay;
+use super::route::PendingCommand;
+use crate::Cancellation;
 use crate::packets::error_packet::{self, AutomaticRetry, RollbackCause};
 use crate::packets::protocol::SERVER_STATUS_IN_TRANS;
 use crate::packets::protocol_tracker::ErrorPacketPlacement;
@@ -46,12 +48,43 @@ pub(super) async fn reject_unsent(
     Ok(())
 }
 
-/// Sends error 1213 as the response to the command in flight, whose transaction no longer exists.
-pub(super) async fn report_rollback(
+/// Responds to a command that was cancelled before the current server got it. An open transaction stays open.
+pub(super) async fn report_cancellation(
+    relay: &mut SessionRelay<'_>,
+    command: &PendingCommand,
+    cancellation: Cancellation,
+) -> Result<(), Interrupt> {
+    let sequence = match command.is_retry() {
+        true => response_sequence(relay),
+        false => discard(relay, &command.packet).await?,
+    };
+    match (cancellation, sequence) {
+        (Cancellation::Query, Some(sequence)) => {
+            Ok(send_error(relay, &error_packet::interrupted(sequence)).await?)
+        }
+        _ => Err(CloseReason::Killed.into()),
+    }
+}
+
+/// Sends error 1317 as the response to the command in flight, whose transaction no longer exists. That error does not
+/// mean a rollback, so the next statement of the transaction gets error 1213.
+pub(super) async fn report_cancelled_and_lost(
     relay: &mut SessionRelay<'_>,
     sequence: u8,
-    cause: RollbackCause,
 ) -> Result<(), CloseReason> {
+    let (is_open, scope) = refusal_scope(relay);
+    let lost = &mut relay.tracker.lost_transaction;
+    match is_open {
+        true => *lost = LostTransaction::Unreported,
+        false => lost.on_error(TransactionRole::Work, scope, Instant::now()),
+    }
+    relay.state_mut().status.clear_transaction();
+    send_error(relay, &error_packet::interrupted(sequence)).await
+}
+
+/// Returns whether the client considers a transaction open after the command in flight, and which further commands may
+/// belong to it. Call this before sending the error, to which the client may react with a new transaction.
+fn refusal_scope(relay: &mut SessionRelay<'_>) -> (bool, RefusalScope) {
     let (state, lost) = (&relay.tracker.state, relay.tracker.lost_transaction);
     let is_open = matches!(
         lost,
@@ -61,7 +94,6 @@ pub(super) async fn report_rollback(
     let may_be_open = is_open
         || lost.is_open()
         || state.command.info().commit_effect == StatementCommitBehavior::Unknown;
-    // Check before sending the error, to which the client may react with a new transaction.
     let scope = if is_open && relay.proxy.parts.settings.requires_rollback {
         RefusalScope::Transaction
     } else if may_be_open && relay.client.has_pipelined() {
@@ -69,6 +101,17 @@ pub(super) async fn report_rollback(
     } else {
         RefusalScope::Nothing
     };
+    (is_open, scope)
+}
+
+/// Sends error 1213 as the response to the command in flight, whose transaction no longer exists.
+pub(super) async fn report_rollback(
+    relay: &mut SessionRelay<'_>,
+    sequence: u8,
+    cause: RollbackCause,
+) -> Result<(), CloseReason> {
+    let (is_open, scope) = refusal_scope(relay);
+    let (state, lost) = (&relay.tracker.state, relay.tracker.lost_transaction);
     let cause = match cause {
         RollbackCause::PrimaryChanged if !relay.port.is_writable() => {
             match relay.tracker.has_left_stale_replica {
@@ -117,11 +160,15 @@ async fn discard(relay: &mut SessionRelay<'_>, command: &[u8]) -> Result<Option<
     relay.state_mut().set_next_info(Some(Arc::new(info)));
     relay.tracker.on_sent_to_server(command);
     relay.forward_continuation(command, false).await?;
+    Ok(response_sequence(relay))
+}
+
+fn response_sequence(relay: &SessionRelay<'_>) -> Option<u8> {
     let framing = &relay.tracker.framing;
-    Ok(match framing.error_delivery() {
+    match framing.error_delivery() {
         ErrorPacketPlacement::Packet(sequence) if !framing.is_between_commands() => Some(sequence),
         _ => None,
-    })
+    }
 }
 
 async fn send_error(relay: &mut SessionRelay<'_>, error: &[u8]) -> Result<(), CloseReason> {

@@ -13,11 +13,13 @@ use super::error::{CloseReason, Interrupt, MigrationError, UnmigratableSessionSt
 use super::route::{Delivery, PendingCommand};
 use super::server::BackendSession;
 use super::state::SessionState;
+use super::statement_ids::is_connection_error;
 use super::tracker::SessionTracker;
+use super::waiting_command::WaitingCommand;
 use crate::backend::port_kind::PortKind;
 use crate::backend::proxy::Proxy;
 use crate::backend::{BackendConnection, BackendPrimaryOrReplica};
-use crate::packets::frames::{HEADER_BYTES, read_frame};
+use crate::packets::frames::HEADER_BYTES;
 use crate::packets::response::MAX_PAYLOAD_LENGTH;
 use crate::pump::{ForwardingBuffer, ForwardingStopReason, PumpHooks};
 use crate::sql::xa;
@@ -33,6 +35,7 @@ pub(super) struct SessionRelay<'p> {
     pub(super) client: ClientConnection,
     pub(super) server: BackendSession,
     pub(super) tracker: SessionTracker<'p>,
+    pub(super) waiting: WaitingCommand<'p>,
     /// Bytes received from the server and not yet sent to the client. The buffer outlives a
     /// migration, because it also records whether the client's stream still needs a flush.
     server_buf: ForwardingBuffer,
@@ -45,12 +48,14 @@ impl<'p> SessionRelay<'p> {
         client: BoxIo,
         backend: BackendConnection,
     ) -> Self {
+        let tracker = SessionTracker::new(proxy, port);
         Self {
             proxy,
             port,
             client: ClientConnection::new(client),
             server: BackendSession::new(backend),
-            tracker: SessionTracker::new(proxy, port),
+            waiting: WaitingCommand::new(proxy, tracker.identity.clone()),
+            tracker,
             server_buf: ForwardingBuffer::new(),
         }
     }
@@ -89,6 +94,12 @@ impl<'p> SessionRelay<'p> {
         self.tracker.metrics.record_migration();
     }
 
+    /// Records that a command has to wait for another server.
+    pub(super) fn delay(&mut self, command: &mut PendingCommand) {
+        command.on_delay();
+        self.waiting.delay(&command.packet, &self.tracker.state);
+    }
+
     /// Forwards bytes in both directions until the pump stops. Cancellation safe.
     pub(super) async fn pump(&mut self) -> ForwardingStopReason {
         let (server, buffer) = (&mut self.server.io, &mut self.server_buf);
@@ -103,9 +114,39 @@ impl<'p> SessionRelay<'p> {
         Ok(())
     }
 
+    /// Translates and sends a command. It becomes `unsent` if the server is lost before it can have the command.
+    pub(super) async fn send(
+        &mut self,
+        command: &PendingCommand,
+        delivery: Delivery,
+        unsent: &mut Option<PendingCommand>,
+    ) -> Result<(), Interrupt> {
+        let translated = self.prepare_to_send(command, delivery, unsent).await?;
+        self.send_to_server(command, translated.as_deref(), unsent)
+            .await
+    }
+
+    /// Does the part of [`Self::send`] that precedes [`Self::send_to_server`].
+    pub(super) async fn prepare_to_send(
+        &mut self,
+        command: &PendingCommand,
+        delivery: Delivery,
+        unsent: &mut Option<PendingCommand>,
+    ) -> Result<Option<Vec<u8>>, Interrupt> {
+        self.tracker.on_sending(&command.packet[HEADER_BYTES..]);
+        match self.translate(&command.packet, delivery).await {
+            Ok(translated) => Ok(translated),
+            Err(error) if is_connection_error(&error) => {
+                *unsent = Some(command.clone());
+                Err(Interrupt::ServerLost)
+            }
+            Err(error) => Err(MigrationError::Translation(error).into()),
+        }
+    }
+
     /// Translates the ids in a command for the current server, without sending the command. Returns
     /// `None` if it need not be sent.
-    pub(super) async fn translate(
+    async fn translate(
         &mut self,
         command: &[u8],
         delivery: Delivery,
@@ -195,16 +236,22 @@ impl<'p> SessionRelay<'p> {
         }
     }
 
+    /// Reads the first packet of a response, which the caller has to forward.
+    pub(super) async fn read_response(&mut self) -> Result<Vec<u8>, Interrupt> {
+        let lost = self.server_lost();
+        tokio::select! {
+            biased;
+            response = self.server_buf.read_packet(&mut self.server.io) => {
+                response?.ok_or(Interrupt::ServerLost)
+            }
+            () = lost => Err(Interrupt::ServerLost),
+        }
+    }
+
     /// Forwards the first packet of a `COM_STMT_PREPARE` response, replacing the server's statement
     /// id with one that the client has never received.
     pub(super) async fn forward_prepare_response(&mut self) -> Result<(), Interrupt> {
-        let lost = self.server_lost();
-        let response = tokio::select! {
-            biased;
-            response = read_frame(&mut self.server.io) => response?,
-            () = lost => None,
-        };
-        let mut response = response.ok_or(Interrupt::ServerLost)?;
+        let mut response = self.read_response().await?;
         if let [0, i0, i1, i2, i3, ..] = response[HEADER_BYTES..] {
             let server_id = u32::from_le_bytes([i0, i1, i2, i3]);
             let id = self.state().prepared.last_id().wrapping_add(1);

@@ -96,10 +96,9 @@ impl BackendSession {
 
     pub(super) fn on_login(&mut self, proxy: &Proxy, account: &ClientAccount, connection_id: u32) {
         (self.connection_id, self.capabilities) = (connection_id, account.login.capabilities);
-        let (directory, node) = (&proxy.migration.directory, self.served_by.node());
+        let (directory, user) = (&proxy.migration.directory, &account.login.user);
         self.route = Some(proxy.route.subscribe());
-        self.listing =
-            Some(directory.list(&account.session, &account.login.user, node, connection_id));
+        self.listing = Some(directory.list(&account.session, user, self.served_by, connection_id));
     }
 
     /// Closes the connection after an exchange was dropped, so that every later one fails.

@@ -183,6 +183,12 @@ impl SessionState {
         }
     }
 
+    /// Returns whether `KILL QUERY` fails a command. Transaction control is too quick for that on a plain server.
+    pub(super) fn is_cancellable(&self, payload: &[u8]) -> bool {
+        matches!(payload, [COM_QUERY | COM_STMT_EXECUTE, ..])
+            && self.transaction_role(payload) == TransactionRole::Work
+    }
+
     pub(super) fn is_pdo_commit(&self) -> bool {
         self.last_text() == Some(PDO_COMMIT)
     }

@@ -251,7 +251,7 @@ impl<'p> SessionTracker<'p> {
         let is_busy = !is_idle || status.in_transaction() || status.is_stale();
         let ids = &self.state.connection_id;
         let is_id_known = !self.port.is_writable() && ids.was_read() && !ids.has_changed();
-        self.identity.is_busy.store(!is_idle, Ordering::Relaxed);
+        self.identity.command.set_running(!is_idle);
         self.identity
             .is_id_known
             .store(is_id_known, Ordering::Relaxed);

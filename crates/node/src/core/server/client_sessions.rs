@@ -2,6 +2,7 @@
 //!
 //! The gate lists open transactions, and kills the sessions whose clients it has disconnected.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -9,10 +10,11 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use quorate_mysqld::{AdminSession, AdminSessionError, OpenTransaction};
+use quorate_mysqld::{AdminSession, AdminSessionError, OpenTransaction, StatementState};
 use quorate_net::{Net, TlsInterceptor};
 use quorate_proxy::{
-    ConnectionClass, ConnectionPermit, MysqldNotAcceptingClientsError, MysqldSessionControl,
+    Cancellation, ConnectionClass, ConnectionPermit, MysqldNotAcceptingClientsError,
+    MysqldSessionControl,
 };
 use quorate_types::error_chain;
 use tokio::sync::Mutex;
@@ -36,6 +38,8 @@ pub(crate) struct ClientSessions<N> {
     login_probe: LoginProbe<N>,
     pub(crate) limiter: ConnectionLimiter,
     session: Mutex<Option<AdminSession>>,
+    /// The sessions that the gate has killed and that may still exist, which no user has cancelled.
+    killed: parking_lot::Mutex<BTreeSet<u32>>,
     /// The last list of open transactions, and the time it was requested. The lock is held during a
     /// query, because two alternating readers would keep InnoDB from refreshing the list.
     transactions: Mutex<Option<(Instant, Arc<[OpenTransaction]>)>>,
@@ -55,6 +59,7 @@ impl<N: Net> ClientSessions<N> {
             variables,
             login_probe,
             session: Mutex::default(),
+            killed: parking_lot::Mutex::default(),
             transactions: Mutex::default(),
         }
     }
@@ -123,25 +128,42 @@ impl<N: Net> MysqldSessionControl for ClientSessions<N> {
         Box::pin(async move {
             let kill =
                 async |session: &mut AdminSession| session.kill_client_session(id.into()).await;
-            self.with_session(kill).await.unwrap_or_else(|error| {
+            self.killed.lock().insert(id);
+            let may_exist = self.with_session(kill).await.unwrap_or_else(|error| {
                 tracing::debug!(id, error = %error_chain(&error), "failed to kill a session");
                 true
-            })
+            });
+            if !may_exist {
+                self.killed.lock().remove(&id);
+            }
+            may_exist
         })
     }
 
-    fn stop_all_statements(&self) -> BoxFuture<'_, ()> {
+    fn stop_all_statements(&self) -> BoxFuture<'_, Option<BTreeMap<u32, Cancellation>>> {
         async {
             let stop = async |session: &mut AdminSession| session.kill_busy_client_sessions().await;
-            match self.with_session(stop).await {
-                Ok(0) => {}
-                Ok(count) => tracing::info!(count, "stopped running client statements"),
-                // Usually mysqld has exited, which ended the statements too.
-                Err(error) => tracing::debug!(
-                    error = %error_chain(&error),
-                    "failed to stop client statements"
-                ),
+            let stopped = self.with_session(stop).await;
+            let own_kills = std::mem::take(&mut *self.killed.lock());
+            // Usually mysqld has exited, which ended the statements too.
+            let stopped = stopped.inspect_err(|error| {
+                tracing::debug!(error = %error_chain(error), "failed to stop client statements");
+            });
+            let stopped = stopped.ok()?;
+            if !stopped.is_empty() {
+                tracing::info!(count = stopped.len(), "stopped running client statements");
             }
+            let cancelled = stopped.into_iter().filter_map(|(id, state)| {
+                let id = u32::try_from(id)
+                    .ok()
+                    .filter(|id| !own_kills.contains(id))?;
+                match state {
+                    StatementState::Running => None,
+                    StatementState::Cancelled => Some((id, Cancellation::Query)),
+                    StatementState::Killed => Some((id, Cancellation::Connection)),
+                }
+            });
+            Some(cancelled.collect())
         }
         .boxed()
     }

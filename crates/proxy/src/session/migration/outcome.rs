@@ -5,20 +5,19 @@ use quorate_types::Gtid;
 
 use super::rebuilt_response::{OkPacketFields, rebuild_response};
 use super::retry::retryable_command;
-use crate::LoggedCommit;
-use crate::TicketedConnection;
 use crate::packets::error_packet::{self, RollbackCause};
 use crate::packets::frames::packet;
 use crate::packets::protocol_tracker::ErrorPacketPlacement;
 use crate::session::error::{CloseReason, MigrationError};
 use crate::session::lost_transaction::LostTransaction;
-use crate::session::refusal::{report_rollback, send_ok};
+use crate::session::refusal::{report_cancelled_and_lost, report_rollback, send_ok};
 use crate::session::relay::SessionRelay;
 use crate::session::state::SessionState;
 use crate::session::tracker::SessionTracker;
 use crate::sql::SqlToken;
 use crate::sql::analysis::{StatementCommitBehavior, StatementKind};
 use crate::sql::transaction_role::TransactionRole;
+use crate::{Cancellation, LoggedCommit, TicketedConnection};
 
 /// The response that a client receives once its session has migrated.
 pub(super) enum PlannedResponse {
@@ -104,6 +103,7 @@ pub(super) async fn respond_from_log(
     may_retry: bool,
     writer: Option<TicketedConnection>,
 ) -> Result<Option<Vec<u8>>, CloseReason> {
+    let cancellation = relay.tracker.identity.command.cancellation();
     let state = relay.state_mut();
     let gtids = accepted.and_then(|accepted| commits_of_command(state, &accepted));
     let gtids = gtids.ok_or(CloseReason::ServerLost)?;
@@ -114,6 +114,13 @@ pub(super) async fn respond_from_log(
     let retry = retryable_command(state).map(|command| packet(0, command));
     match gtids.as_slice() {
         // No transaction of the command is in the log, and none can be accepted any more.
+        [] if cancellation == Some(Cancellation::Connection) => return Err(CloseReason::Killed),
+        [] if cancellation.is_some() && state.is_cancellable(state.command.stored()) => match retry
+        {
+            // The main loop reports the cancellation, once an empty transaction has begun again.
+            Some(_) => return Ok(retry),
+            None => report_cancelled_and_lost(relay, sequence).await?,
+        },
         [] if retry.is_none() => {
             report_rollback(relay, sequence, RollbackCause::PrimaryChanged).await?
         }
@@ -141,7 +148,10 @@ pub(super) async fn respond_from_log(
             relay.send_to_client(&ok).await?;
         }
     }
-    Ok(None)
+    match cancellation {
+        Some(Cancellation::Connection) => Err(CloseReason::Killed),
+        _ => Ok(None),
+    }
 }
 
 /// Returns the close reason for a command that committed, but whose response cannot be rebuilt.

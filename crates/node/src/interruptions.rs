@@ -1,0 +1,114 @@
+//! Exchanges with other nodes what a proxy cannot see of an interrupted statement: that a user had cancelled it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, join_all};
+use quorate_proxy::{
+    Cancellation, CancelledCommand, CancelledStatements, GateHandle, Interruptions, ProxyHandle,
+    decode_cancelled, encode_cancelled,
+};
+use quorate_types::{Epoch, NodeId, Role};
+use quorate_wire::v1::interruptions_client::InterruptionsClient;
+use quorate_wire::v1::{
+    CancelledReply, CancelledRequest, ReportKillReply, ReportKillRequest, interruptions_server,
+};
+use tokio::time::timeout;
+use tonic::{Request, Response, Status};
+
+use crate::core::context::NodeContext;
+use crate::rpc::{RpcResult, invalid, require_node_caller};
+
+/// How long a `KILL` waits for the node of its target.
+const REPORT_KILL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Asks any node on behalf of this node's proxy, and responds for this node's server.
+#[derive(Clone)]
+pub(crate) struct NodeInterruptions {
+    context: Arc<NodeContext>,
+    gate: GateHandle,
+}
+
+impl NodeInterruptions {
+    pub(crate) fn new(context: &Arc<NodeContext>, gate: &GateHandle) -> Self {
+        Self {
+            context: context.clone(),
+            gate: gate.clone(),
+        }
+    }
+
+    pub(crate) async fn local_cancelled(
+        &self,
+        request: CancelledRequest,
+    ) -> RpcResult<CancelledReply> {
+        let epoch = request
+            .epoch
+            .ok_or_else(|| invalid("the request has no epoch"))?;
+        let cancelled = self.gate.cancelled_statements(epoch.into()).await;
+        let cancelled = cancelled.ok_or_else(|| Status::not_found("no such demotion is known"))?;
+        Ok(Response::new(encode_cancelled(&cancelled)))
+    }
+
+    async fn report_kill_to(&self, node: NodeId, request: ReportKillRequest) {
+        if let Some(channel) = self.context.clients.channel(node) {
+            let mut peer = InterruptionsClient::new(channel);
+            // The report of the next demotion is the fallback.
+            let _ = timeout(REPORT_KILL_TIMEOUT, peer.report_kill(request)).await;
+        }
+    }
+}
+
+impl Interruptions for NodeInterruptions {
+    fn cancelled_statements(&self, epoch: Epoch) -> BoxFuture<'_, Option<CancelledStatements>> {
+        async move {
+            let node = epoch.0.leader.node;
+            if node == self.context.node() {
+                return self.gate.cancelled_statements(epoch).await;
+            }
+            let mut peer = InterruptionsClient::new(self.context.clients.channel(node)?);
+            let epoch = Some(epoch.into());
+            let reply = peer.cancelled(CancelledRequest { epoch }).await.ok()?;
+            Some(decode_cancelled(reply.into_inner()))
+        }
+        .boxed()
+    }
+
+    fn report_kill(&self, command: CancelledCommand) -> BoxFuture<'_, ()> {
+        let request = ReportKillRequest {
+            session_id: command.session_id,
+            command_number: command.command_number,
+            only_query: command.cancellation == Cancellation::Query,
+        };
+        let view = self.context.cluster_view();
+        let peers = view.nodes.iter();
+        let peers =
+            peers.filter(|(id, node)| **id != self.context.node() && node.role != Role::Down);
+        let reports = peers.map(|(id, _)| self.report_kill_to(*id, request));
+        join_all(reports).map(drop).boxed()
+    }
+}
+
+/// The gRPC service for the proxies of other nodes.
+pub(crate) struct InterruptionsService {
+    pub(crate) local: NodeInterruptions,
+    pub(crate) proxy: ProxyHandle,
+}
+
+#[tonic::async_trait]
+impl interruptions_server::Interruptions for InterruptionsService {
+    async fn cancelled(&self, request: Request<CancelledRequest>) -> RpcResult<CancelledReply> {
+        let request = require_node_caller(request)?;
+        self.local.local_cancelled(request).await
+    }
+
+    async fn report_kill(&self, request: Request<ReportKillRequest>) -> RpcResult<ReportKillReply> {
+        let request = require_node_caller(request)?;
+        self.proxy.cancel(CancelledCommand {
+            session_id: request.session_id,
+            command_number: request.command_number,
+            cancellation: Cancellation::new(request.only_query),
+        });
+        Ok(Response::new(ReportKillReply {}))
+    }
+}
