@@ -39,6 +39,8 @@ mod relogin;
 mod replay;
 mod route;
 mod schema_change;
+#[cfg(test)]
+mod search;
 mod server;
 mod snapshot;
 mod state;

@@ -135,6 +135,7 @@ impl<'a> Relogin<'a> {
         credential: &Credential,
         state: &SessionState,
     ) -> Result<BackendSession, LoginFailure> {
+        let served_by = backend.served_by;
         let attempt = async {
             let (node, user) = (backend.served_by.node(), &self.account.login.user);
             let accounts = &self.proxy.parts.accounts;
@@ -158,8 +159,13 @@ impl<'a> Relogin<'a> {
             }
             self.log_in(backend, credential, state).await
         };
-        let result = timeout(LOGIN_STEP_TIMEOUT, attempt).await;
-        result.unwrap_or(Err(LoginFailure::Timeout))
+        let is_primary = matches!(served_by, BackendPrimaryOrReplica::Primary(_));
+        tokio::select! {
+            biased;
+            result = timeout(LOGIN_STEP_TIMEOUT, attempt) => result.unwrap_or(Err(LoginFailure::Timeout)),
+            // A primary that falls silent would use up the time in which the session can reach its successor.
+            () = self.proxy.wait_until_backend_lost(served_by), if is_primary => Err(LoginFailure::Timeout),
+        }
     }
 
     async fn log_in(
