@@ -298,6 +298,34 @@ pub const MUTATIONS: &[Mutation] = &[
         1,
     )
     .in_scenario("sessions-outlive-their-primaries"),
+    mutation(
+        "lost-transactions-continue",
+        "after error 1213, the rest of a lost transaction runs on the next server",
+        InjectedBugKind::Rule(Rule::LostTransactionsAreRefused),
+        1,
+    )
+    .in_scenario("sessions-outlive-their-primaries"),
+    mutation(
+        "repeated-commit-succeeds",
+        "a COMMIT that has failed gets OK if the client repeats it",
+        InjectedBugKind::Rule(Rule::FailedCommitsStayFailed),
+        1,
+    )
+    .in_scenario("sessions-outlive-their-primaries"),
+    mutation(
+        "any-statement-is-retried",
+        "a later statement of a transaction is retried without the earlier ones",
+        InjectedBugKind::Rule(Rule::OnlyFirstStatementsAreRetried),
+        1,
+    )
+    .in_scenario("sessions-outlive-their-primaries"),
+    mutation(
+        "retries-never-end",
+        "a statement is retried on one server after another",
+        InjectedBugKind::Rule(Rule::StatementsAreRetriedOnce),
+        1,
+    )
+    .in_scenario("statement-is-retried-once"),
 ];
 
 /// Returns the mutation with the given name, if there is one.

@@ -1,7 +1,8 @@
 //! The simulated application clients. They insert rows, and read and write registers, through the
 //! nodes' ports, and record each outcome in the history.
 
-mod migrating;
+pub(crate) mod migrating;
+pub(crate) mod transfers;
 
 use std::time::Duration;
 

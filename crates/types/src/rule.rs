@@ -76,6 +76,14 @@ pub enum Rule {
     ResponsesNeedPing,
     /// A leader waits briefly for a replica that has just become unhealthy, before it transfers leadership.
     LeaderWaitsForItsReplica,
+    /// After error 1213, the statements of a lost transaction are refused until the client ends it.
+    LostTransactionsAreRefused,
+    /// A `COMMIT` that has failed also fails if the client repeats it.
+    FailedCommitsStayFailed,
+    /// A statement is retried on another server only if its transaction has no earlier statement.
+    OnlyFirstStatementsAreRetried,
+    /// A statement is sent to at most two servers.
+    StatementsAreRetriedOnce,
 }
 
 impl Rule {

@@ -14,6 +14,7 @@ use crate::mysqld::startup::run_servers;
 use crate::network::{Clock, MachineNet, server_host, sidecar_host};
 use crate::node::run_sidecar;
 use crate::random::Random;
+use crate::workload::transfers::{TransferStyle, run_transfers};
 use crate::workload::{CLIENTS_HOST, SimulatedClientKind, run_client, run_reader};
 use crate::world::SharedSimulationState;
 
@@ -103,6 +104,12 @@ fn add_applications(
                     false => SimulatedClientKind::Plain,
                 };
                 tokio::spawn(run_client(world, client, kind, random));
+            }
+            for style in TransferStyle::ALL
+                .into_iter()
+                .filter(|_| keeps_sessions && clients > 0)
+            {
+                tokio::spawn(run_transfers(world.clone(), style, random.fork()));
             }
             run_reader(world, random).await;
             Ok(())

@@ -8,7 +8,7 @@ use super::{Cluster, Violation};
 use crate::history::{Reply, Request};
 use crate::mysqld::Change;
 use crate::node::READ_WRITE_PORT;
-use crate::workload::{execute, execute_within, open, open_socket};
+use crate::workload::{execute, execute_within, migrating, open, open_socket};
 
 /// Client id under which a scenario's requests appear in the history.
 const SCENARIO_CLIENT_ID: u64 = 1 << 20;
@@ -113,6 +113,17 @@ impl Cluster {
             }
         });
         key
+    }
+
+    /// Starts a read that never finishes, in a session that can migrate. The trace shows how it ends.
+    pub(crate) fn start_endless_read(&mut self, through: NodeId) {
+        let world = self.world.clone();
+        self.spawn_near(through, "endless", async move {
+            if let Some(mut connection) = migrating::open(through).await {
+                let result = connection.query("SELECT SLEEP(3600)").await;
+                world.trace(&format!("the endless read has ended: {:?}", result.err()));
+            }
+        });
     }
 
     /// Simulates a startup script that inserts rows as `root` over the Unix socket of a node's

@@ -7,6 +7,7 @@
 
 mod acknowledged_writes;
 mod applied_states;
+mod atomicity;
 mod history_prefixes;
 mod linearizability;
 mod missing_rows;
@@ -104,6 +105,7 @@ impl ClusterInvariantChecker {
             if let Some(line) = violation {
                 return Err(Violation(line.clone()));
             }
+            atomicity::check(&state.history, &state.machines)?;
             acknowledged_writes::check(&state.history, &state.servers())?;
             refused_writes::check(&state.history, &state.machines)?;
             missing_rows::check(&state.history, &state.machines)?;

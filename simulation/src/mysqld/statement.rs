@@ -185,6 +185,9 @@ async fn select(process: &Arc<Process>, session: u64, sql: &str) -> StatementRes
     if lower.contains("as quorate_settings") || lower.starts_with("select 1 limit") {
         return StatementResponse::row(["0".to_owned()]);
     }
+    if lower.starts_with("select sleep(") {
+        return sleep_until_killed(process, session).await;
+    }
     if lower.starts_with("select @source_binlog_checksum") {
         return StatementResponse::row(["CRC32".to_owned()]);
     }
@@ -234,6 +237,14 @@ async fn select(process: &Arc<Process>, session: u64, sql: &str) -> StatementRes
         return variables(process, &lower);
     }
     unsupported(sql)
+}
+
+async fn sleep_until_killed(process: &Arc<Process>, session: u64) -> StatementResponse {
+    let killed = process.volatile(|state| Some(state.sessions.get(&session)?.killed.subscribe()));
+    if let Some(mut killed) = killed {
+        drop(killed.wait_for(|killed| *killed).await);
+    }
+    StatementResponse::error(ServerError::INTERRUPTED, "Query execution was interrupted")
 }
 
 /// Responds to the lookup of a client's account. Only the account for migrating sessions is listed.
@@ -484,8 +495,7 @@ fn replica_status(process: &Arc<Process>) -> StatementResponse {
 
 fn kill(process: &Arc<Process>, sql: &str) -> StatementResponse {
     let id = numbers(sql).first().copied().unwrap_or_default();
-    // `KILL QUERY` has no effect: only commits are long-running here, and they cannot be
-    // interrupted.
+    // `KILL QUERY` has no effect. The node sends it to no client's session.
     let is_kill_query = sql.starts_with("KILL QUERY");
     let found = process.volatile(|state| {
         let entry = state.sessions.get(&id)?;

@@ -438,8 +438,15 @@ pub const SCENARIOS: &[Scenario] = &[
     ),
     Scenario::new(
         "sessions-outlive-their-primaries",
-        "A37, A38: sessions survive failovers, and clients learn the outcome of every commit",
+        "A37, A38, A50, A51: sessions survive failovers, no transaction commits partly, and clients learn the outcome of \
+         every commit",
         sessions::survive_failovers,
+    )
+    .with_session_migration(),
+    Scenario::new(
+        "statement-is-retried-once",
+        "a statement that loses its server twice is not sent to a third one",
+        sessions::statement_is_retried_once,
     )
     .with_session_migration(),
     Scenario::new(

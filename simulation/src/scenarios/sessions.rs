@@ -60,6 +60,27 @@ pub(super) fn proxy_is_partitioned(cluster: &mut Cluster) -> Result<(), Violatio
     expect_known_outcomes(cluster)
 }
 
+/// Interrupts one statement with two switchovers, after which its client must have an error.
+pub(super) fn statement_is_retried_once(cluster: &mut Cluster) -> Result<(), Violation> {
+    let first = wait_for_primary(cluster)?;
+    cluster.start_endless_read(first);
+    for (next, must_end) in cluster.others(first).into_iter().zip([false, true]) {
+        cluster.run_for(seconds(1))?;
+        cluster.switch_over(next);
+        cluster.run_for(seconds(4))?;
+        let has_ended = cluster
+            .trace()
+            .iter()
+            .any(|line| line.contains("endless read"));
+        if cluster.primary() != Some(next) || has_ended != must_end {
+            return Err(Violation(format!(
+                "after the switchover to n{next}, the statement was not sent to exactly two servers"
+            )));
+        }
+    }
+    Ok(())
+}
+
 fn expect_known_outcomes(cluster: &Cluster) -> Result<(), Violation> {
     let unknown = cluster.unknown_reasons();
     match unknown.is_empty() {

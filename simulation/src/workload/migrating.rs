@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use quorate_mysql_wire::{Connection, QueryError};
+use quorate_mysql_wire::{Connection, QueryError, ServerError};
 use quorate_types::{Gtid, NodeId, Secret};
 use tokio::time::timeout;
 
@@ -16,7 +16,8 @@ use crate::world::SharedSimulationState;
 
 /// Response timeout, above the 10 s for which a proxy waits for a primary. A longer wait means that
 /// a partition dropped a message, because the simulated network does not retransmit.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(12);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(12);
+pub(super) const ROLLED_BACK: u16 = 1213;
 /// Average number of requests before a client reconnects. It is high so that sessions live through
 /// failovers.
 pub(crate) const REQUESTS_PER_CONNECTION: u64 = 500;
@@ -59,10 +60,37 @@ fn key(request: Request) -> u64 {
 }
 
 /// The outcome of a statement, as a client with a migrating session sees it.
-enum StatementOutcome {
+pub(super) enum StatementOutcome {
     Reply(Reply),
     /// The client cannot know whether the statement committed, for the given reason.
     Unknown(String),
+}
+
+impl StatementOutcome {
+    /// Ends the request at this index of the history.
+    pub(super) fn record(
+        self,
+        world: &SharedSimulationState,
+        client: u64,
+        index: usize,
+        request: Request,
+    ) {
+        let reply = match self {
+            Self::Reply(reply) => reply,
+            // A failed read has no effect.
+            Self::Unknown(_) if matches!(request, Request::Read { .. }) => Reply::Refused,
+            Self::Unknown(reason) => {
+                world.trace(&format!(
+                    "client {client} got an unknown outcome for {request:?}: {reason}"
+                ));
+                world.with(|state| *state.history.unknown_why.entry(reason).or_default() += 1);
+                Reply::Unknown
+            }
+        };
+        let now = turmoil::sim_elapsed().unwrap_or_default();
+        world.with(|state| state.history.end(index, now, reply));
+        world.trace(&format!("client {client} {request:?}: {reply:?}"));
+    }
 }
 
 /// Sends a request, and records its outcome in the history and the trace. Returns whether the
@@ -87,7 +115,8 @@ pub(crate) async fn execute(
                 _ => continue,
             },
             Ok(Err(error)) => {
-                is_usable = matches!(&error, QueryError::Server(error) if error.code == 1213);
+                is_usable =
+                    matches!(&error, QueryError::Server(error) if error.code == ROLLED_BACK);
                 if is_usable && statements.len() > 1 {
                     let rollback = timeout(RESPONSE_TIMEOUT, connection.query("ROLLBACK"));
                     is_usable = matches!(rollback.await, Ok(Ok(_)));
@@ -105,20 +134,7 @@ pub(crate) async fn execute(
         };
         break;
     }
-    let reply = match outcome {
-        StatementOutcome::Reply(reply) => reply,
-        // A failed read has no effect.
-        StatementOutcome::Unknown(_) if matches!(request, Request::Read { .. }) => Reply::Refused,
-        StatementOutcome::Unknown(reason) => {
-            world.trace(&format!(
-                "client {client} got an unknown outcome for {request:?}: {reason}"
-            ));
-            world.with(|state| *state.history.unknown_why.entry(reason).or_default() += 1);
-            Reply::Unknown
-        }
-    };
-    world.with(|state| state.history.end(index, now(), reply));
-    world.trace(&format!("client {client} {request:?}: {reply:?}"));
+    outcome.record(world, client, index, request);
     is_usable
 }
 
@@ -127,14 +143,17 @@ fn parse_value(found: Option<String>) -> Reply {
     value.map_or(Reply::Refused, Reply::Value)
 }
 
-/// Classifies the error of a request's final statement. This depends on the wording of the proxy's
-/// errors, as noted below.
+/// Classifies the error of a request's final statement.
 fn classify_error(error: &QueryError) -> StatementOutcome {
-    const ROLLED_BACK: u16 = 1213;
+    match error.server_error() {
+        Some(error) => classify_server_error(error),
+        None => StatementOutcome::Unknown("lost the connection to the proxy".to_owned()),
+    }
+}
+
+/// This depends on the wording of the proxy's errors, as noted below.
+pub(super) fn classify_server_error(server_error: &ServerError) -> StatementOutcome {
     const READ_ONLY: u16 = 1290;
-    let Some(server_error) = error.server_error() else {
-        return StatementOutcome::Unknown("lost the connection to the proxy".to_owned());
-    };
     let text = &server_error.message;
     match server_error.code {
         ROLLED_BACK | READ_ONLY | NOT_EXECUTED => StatementOutcome::Reply(Reply::Refused),

@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use quorate_types::Rule;
 use tokio::time::Instant;
 
 use crate::sql::transaction_role::TransactionRole;
@@ -68,6 +69,8 @@ impl LostTransaction {
         use TransactionRole::{Begin, Commit, Independent, Ping, Rollback, Unwind, Work};
         match (self, role) {
             (Self::None, _) | (_, Rollback | Independent) => None,
+            (Self::Reported(_), Work) if !Rule::LostTransactionsAreRefused.holds() => None,
+            (Self::CommitFailed, Commit) if !Rule::FailedCommitsStayFailed.holds() => None,
             (_, Commit) => Some(RolledBack),
             (Self::CommitFailed, _) => None,
             (_, Ping | Unwind) => Some(StillOpen),

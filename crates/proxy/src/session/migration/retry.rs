@@ -4,6 +4,8 @@
 //! A write that had reached its commit is no exception: only the dead server's binlog shows that it
 //! had, and the commit itself may have caused the crash.
 
+use quorate_types::Rule;
+
 use crate::packets::protocol::COM_RESET_CONNECTION;
 use crate::session::state::{SessionState, statement_id};
 use crate::sql::analysis::SessionStateEffect;
@@ -21,7 +23,9 @@ pub(super) fn retryable_command(state: &SessionState) -> Option<&[u8]> {
     let is_retryable = state.command.may_retry()
         || is_retryable_write(state, payload)
         || state.plain_begin().is_some();
-    let is_first = !state.status.in_transaction() || state.empty_transaction().is_some();
+    let is_first = !state.status.in_transaction()
+        || state.empty_transaction().is_some()
+        || !Rule::OnlyFirstStatementsAreRetried.holds();
     (is_retryable && is_first && !may_have_external_effects(&tokens)).then_some(payload)
 }
 

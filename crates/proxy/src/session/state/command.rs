@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use quorate_types::Rule;
+
 use crate::packets::protocol::{
     COM_INIT_DB, COM_QUERY, COM_STMT_EXECUTE, COM_STMT_PREPARE, COM_STMT_RESET,
 };
@@ -46,7 +48,7 @@ impl LastCommand {
 
     /// Records that the command is being retried on another server.
     pub(crate) fn mark_retried(&mut self) {
-        self.is_retry = true;
+        self.is_retry = Rule::StatementsAreRetriedOnce.holds();
     }
 
     pub(crate) fn is_retry(&self) -> bool {
