@@ -19,10 +19,11 @@ use crate::packets::protocol_tracker::ProtocolTracker;
 use crate::packets::session_track::SessionStateChanges;
 use crate::packets::{greeting, response};
 use crate::sql::alter::{AlterStatement, can_run_separately};
-use crate::sql::analysis::{StatementCommitBehavior, StatementInfo};
+use crate::sql::analysis::StatementInfo;
 use crate::sql::autocommit::AutocommitStatement;
 use crate::sql::read_only_check::ReadOnlySessionStatement;
 use crate::sql::split::{RouteTarget, route_statement};
+use crate::sql::transaction::StatementCommitBehavior;
 use crate::{ServerDependentViewNames, StoredPrograms};
 
 const STATEMENTS: [&str; 16] = [
@@ -66,7 +67,7 @@ fn check_analysis(text: &[u8], dialect: SqlDialect) {
     let escapes = dialect.backslash_escapes;
     let info = StatementInfo::analyze(text, dialect);
     if route_statement(text, dialect) == RouteTarget::Replica {
-        let is_transactional = info.commit_effect == StatementCommitBehavior::Transactional;
+        let is_transactional = info.transaction.commit == StatementCommitBehavior::Transactional;
         assert!(
             info.kind.is_query() && is_transactional,
             "{}",

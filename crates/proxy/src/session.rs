@@ -27,7 +27,6 @@ mod error;
 mod fingerprint;
 mod first_login;
 mod kill;
-mod lost_transaction;
 mod migration;
 mod pass_through;
 mod pause;
@@ -66,7 +65,6 @@ use crate::rare_event::rare_event;
 pub(crate) use drain::{Departure, not_executed_message, refusal_message, rolled_back_message};
 use drain::{SessionActivity, SessionDrain};
 use error::{CloseReason, Interrupt, MigrationError};
-use lost_transaction::LostTransaction;
 use migration::Migration;
 pub(crate) use pass_through::PassThroughActivity;
 use reads::ReadRouter;
@@ -170,9 +168,21 @@ impl<'s, 'p> ClientSession<'s, 'p> {
                 }
                 Err(Interrupt::Close(reason)) => break reason,
             }
+            if cfg!(debug_assertions) {
+                self.assert_invariants();
+            }
             result = self.step().await;
         };
         Box::pin(self.schema_changes.cancel(reason, self.relay.port)).await
+    }
+
+    /// Panics if the transaction or the pending command is in a state that no step may leave behind.
+    fn assert_invariants(&self) {
+        let tracker = &self.relay.tracker;
+        tracker.state.status.assert_invariants();
+        if let Some(command) = &self.pending {
+            assert_eq!(command.is_retry(), !tracker.framing.is_between_commands());
+        }
     }
 
     /// Looks up the session's account and reads its settings, both before its first command. They
@@ -301,11 +311,8 @@ impl<'s, 'p> ClientSession<'s, 'p> {
     /// changes, a node shuts down, or the session may move back to a replica.
     async fn forward(&mut self) -> Result<(), Interrupt> {
         let relay = &mut *self.relay;
-        if relay.tracker.lost_transaction == LostTransaction::Pipelined
-            && !relay.client.has_pipelined()
-        {
-            relay.tracker.lost_transaction = LostTransaction::None;
-        }
+        let status = &mut relay.tracker.state.status;
+        status.end_refused_pipeline(|| relay.client.has_pipelined());
         // Subscribe before the check, so that no pause request is missed.
         let pause_changed = relay.tracker.pause.next_change();
         if relay.tracker.needs_state_refresh() {

@@ -22,7 +22,7 @@ pub(crate) mod session_setting;
 pub(crate) mod split;
 pub(crate) mod stored_programs;
 pub(crate) mod syntax;
-pub(crate) mod transaction_role;
+pub(crate) mod transaction;
 pub(crate) mod view_change;
 pub(crate) mod xa;
 

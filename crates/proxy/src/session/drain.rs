@@ -240,13 +240,15 @@ impl<'p> SessionDrain<'p> {
 
 /// Returns the activity of a session that can migrate.
 pub(super) fn activity(relay: &SessionRelay<'_>) -> SessionActivity {
-    let is_transaction_lost = relay.tracker.lost_transaction.is_open();
     let (framing, state) = (&relay.tracker.framing, &relay.tracker.state);
     if framing.is_dumping_binlog() {
         SessionActivity::DumpingBinlog
     } else if !framing.is_between_commands() {
         SessionActivity::InCommand
-    } else if state.status.in_transaction() || state.status.is_stale() || is_transaction_lost {
+    } else if state.status.in_transaction()
+        || state.status.is_stale()
+        || state.status.is_transaction_lost()
+    {
         SessionActivity::InTransaction
     } else if state.migration_blocker().is_some() {
         SessionActivity::Pinned

@@ -264,7 +264,7 @@ impl<'a> Migration<'a> {
 
 /// Begins the session's transaction again on its new server, if it has one that is still empty.
 async fn restart_empty_transaction(relay: &mut SessionRelay<'_>) -> Result<(), CloseReason> {
-    let Some(begin) = relay.state().empty_transaction() else {
+    let Some(begin) = relay.state().status.empty_transaction() else {
         return Ok(());
     };
     relay.tracker.skip_freshness_waits(true);

@@ -30,7 +30,7 @@ use crate::packets::protocol::{
 };
 use crate::sql::split::{RouteTarget, route_statement};
 use crate::sql::syntax::contains_ignore_case;
-use crate::sql::transaction_role::TransactionRole;
+use crate::sql::transaction::TransactionRole;
 use keepalive::PrimaryKeepalive;
 use replica::{ReplicaReadOutcome, ReplicaSession};
 use selection::ReplicaSelection;
@@ -165,7 +165,7 @@ impl<'a> ReadRouter<'a> {
         target: RouteTarget,
         command: &[u8],
     ) -> Option<&mut ReplicaSession> {
-        if command.len() >= FULL_PACKET_BYTES || relay.tracker.lost_transaction.is_open() {
+        if command.len() >= FULL_PACKET_BYTES || relay.state().status.is_transaction_lost() {
             return None;
         }
         if target == RouteTarget::PreviousServer {
@@ -198,11 +198,8 @@ impl<'a> ReadRouter<'a> {
         target: RouteTarget,
         command: &[u8],
     ) {
-        relay
-            .tracker
-            .lost_transaction
-            .on_sending(TransactionRole::Work);
         let state = relay.state_mut();
+        state.status.on_sending(TransactionRole::Work);
         if target == RouteTarget::Replica || is_query(command, state) {
             state.found_rows = FoundRowsSource::Replica;
         }

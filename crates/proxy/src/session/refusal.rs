@@ -1,21 +1,16 @@
 //! The proxy's own responses to commands that no server has executed.
 
-use std::sync::Arc;
-
-use tokio::time::Instant;
-
 use super::continuity::Continuity;
 use super::error::{CloseReason, Interrupt};
-use super::lost_transaction::{LostTransaction, LostTransactionResponse, RefusalScope};
 use super::relay::SessionRelay;
 use super::route::PendingCommand;
+use super::state::{LostTransactionResponse, RefusalScope};
 use crate::Cancellation;
 use crate::packets::error_packet::{self, AutomaticRetry, RollbackCause};
-use crate::packets::protocol::SERVER_STATUS_IN_TRANS;
+use crate::packets::frames::HEADER_BYTES;
 use crate::packets::protocol_tracker::ErrorPacketPlacement;
 use crate::pump::PumpHooks;
-use crate::sql::analysis::{StatementCommitBehavior, StatementInfo};
-use crate::sql::transaction_role::TransactionRole;
+use crate::sql::transaction::TransactionRole;
 
 /// Responds to a command that continues a transaction which was lost with its server.
 pub(super) async fn respond_in_lost_transaction(
@@ -72,36 +67,22 @@ pub(super) async fn report_cancelled_and_lost(
     relay: &mut SessionRelay<'_>,
     sequence: u8,
 ) -> Result<(), CloseReason> {
-    let (is_open, scope) = refusal_scope(relay);
-    let lost = &mut relay.tracker.lost_transaction;
-    match is_open {
-        true => *lost = LostTransaction::Unreported,
-        false => lost.on_error(TransactionRole::Work, scope, Instant::now()),
+    let scope = refusal_scope(relay);
+    let state = relay.state_mut();
+    match state.expects_open_transaction() {
+        true => state.status.on_transaction_lost(),
+        false => state.status.on_rolled_back(TransactionRole::Work, scope),
     }
-    relay.state_mut().status.clear_transaction();
     send_error(relay, &error_packet::interrupted(sequence)).await
 }
 
-/// Returns whether the client considers a transaction open after the command in flight, and which further commands may
-/// belong to it. Call this before sending the error, to which the client may react with a new transaction.
-fn refusal_scope(relay: &mut SessionRelay<'_>) -> (bool, RefusalScope) {
-    let (state, lost) = (&relay.tracker.state, relay.tracker.lost_transaction);
-    let is_open = matches!(
-        lost,
-        LostTransaction::Unreported | LostTransaction::Reported(_)
-    ) || state.expects_open_transaction();
-    // A procedure can open a transaction that its call does not show.
-    let may_be_open = is_open
-        || lost.is_open()
-        || state.command.info().commit_effect == StatementCommitBehavior::Unknown;
-    let scope = if is_open && relay.proxy.parts.settings.requires_rollback {
-        RefusalScope::Transaction
-    } else if may_be_open && relay.client.has_pipelined() {
-        RefusalScope::Pipeline
-    } else {
-        RefusalScope::Nothing
-    };
-    (is_open, scope)
+/// Call this before sending an error, to which the client may react with a new transaction.
+fn refusal_scope(relay: &mut SessionRelay<'_>) -> RefusalScope {
+    let requires_rollback = relay.proxy.parts.settings.requires_rollback;
+    let has_pipelined = relay.client.has_pipelined();
+    relay
+        .state()
+        .refusal_scope(requires_rollback, has_pipelined)
 }
 
 /// Sends error 1213 as the response to the command in flight, whose transaction no longer exists.
@@ -110,8 +91,7 @@ pub(super) async fn report_rollback(
     sequence: u8,
     cause: RollbackCause,
 ) -> Result<(), CloseReason> {
-    let (is_open, scope) = refusal_scope(relay);
-    let (state, lost) = (&relay.tracker.state, relay.tracker.lost_transaction);
+    let scope = refusal_scope(relay);
     let cause = match cause {
         RollbackCause::PrimaryChanged if !relay.port.is_writable() => {
             match relay.tracker.has_left_stale_replica {
@@ -121,43 +101,31 @@ pub(super) async fn report_rollback(
         }
         cause => cause,
     };
+    let state = relay.state_mut();
     let role = state.last_role();
-    let stands_alone = !is_open && !lost.is_open() && role != TransactionRole::Commit;
+    let stands_alone = !state.expects_open_transaction()
+        && !state.status.is_transaction_lost()
+        && role != TransactionRole::Commit;
     let retry = match stands_alone || state.is_pdo_commit() {
         true => AutomaticRetry::Harmless,
         false => AutomaticRetry::Harmful,
     };
-    relay
-        .tracker
-        .lost_transaction
-        .on_error(role, scope, Instant::now());
-    relay.state_mut().status.clear_transaction();
+    state.status.on_rolled_back(role, scope);
     send_error(relay, &error_packet::rolled_back(sequence, cause, retry)).await
 }
 
-/// Sends OK for the command in flight. The status flags show a lost transaction as open.
+/// Sends OK for the command in flight.
 pub(super) async fn send_ok(relay: &mut SessionRelay<'_>, sequence: u8) -> Result<(), CloseReason> {
-    let flags = relay.state().status.flags();
-    if !relay.tracker.lost_transaction.is_open() {
-        return relay
-            .send_to_client(&error_packet::ok(sequence, flags))
-            .await;
-    }
-    let ok = error_packet::ok(sequence, flags | SERVER_STATUS_IN_TRANS);
-    relay.send_to_client(&ok).await?;
-    relay.state_mut().status.clear_transaction();
-    relay.tracker.update_activity();
-    Ok(())
+    let ok = error_packet::ok(sequence, relay.state().status.flags_for_client());
+    send_own_response(relay, &ok).await
 }
 
 /// Reads the rest of a command, and records it as one without any effect. Returns the sequence id
 /// of its response, if it has one.
 async fn discard(relay: &mut SessionRelay<'_>, command: &[u8]) -> Result<Option<u8>, Interrupt> {
-    let info = StatementInfo {
-        commit_effect: StatementCommitBehavior::Transactional,
-        ..StatementInfo::default()
-    };
-    relay.state_mut().set_next_info(Some(Arc::new(info)));
+    relay
+        .state_mut()
+        .skip_next_command(&command[HEADER_BYTES..]);
     relay.tracker.on_sent_to_server(command);
     relay.forward_continuation(command, false).await?;
     Ok(response_sequence(relay))
@@ -173,14 +141,14 @@ fn response_sequence(relay: &SessionRelay<'_>) -> Option<u8> {
 
 async fn send_error(relay: &mut SessionRelay<'_>, error: &[u8]) -> Result<(), CloseReason> {
     relay.tracker.continuity = Continuity::Intact;
-    // The tracker assumes that a failed statement opened a transaction, but no server ran this one.
-    let was_open = relay.state().status.in_transaction();
-    relay.send_to_client(error).await?;
-    let status = &mut relay.state_mut().status;
-    status.mark_current();
-    if !was_open {
-        status.clear_transaction();
-    }
+    send_own_response(relay, error).await
+}
+
+/// Sends a response that does not come from the server, and so tells nothing about its transaction.
+async fn send_own_response(relay: &mut SessionRelay<'_>, packet: &[u8]) -> Result<(), CloseReason> {
+    let status = relay.state().status.clone();
+    relay.send_to_client(packet).await?;
+    relay.state_mut().status = status;
     relay.tracker.update_activity();
     Ok(())
 }

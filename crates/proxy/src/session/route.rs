@@ -8,14 +8,11 @@ mod binlog;
 
 use std::sync::Arc;
 
-use tokio::time::Instant;
-
 use self::binlog::guard_binlog;
 use super::continuity::Continuity;
 use super::error::UnmigratableSessionState;
-use super::lost_transaction::{LostTransaction, LostTransactionResponse};
 use super::pause::SessionPause;
-use super::state::{FoundRowsSource, SessionState};
+use super::state::{FoundRowsSource, LostTransactionResponse, SessionState};
 use crate::backend::migration_state::FIRST_PROXY_SESSION_ID;
 use crate::packets::frames::{HEADER_BYTES, payload_length};
 use crate::packets::protocol::{
@@ -174,7 +171,6 @@ impl<'c> Command<'c> {
 pub(super) struct RouteState<'s, 'p> {
     pub(super) session: &'s SessionState,
     pub(super) continuity: Continuity,
-    pub(super) lost_transaction: LostTransaction,
     pub(super) pause: &'s mut SessionPause<'p>,
     /// Whether the session is on the read/write split port.
     pub(super) splits_reads: bool,
@@ -215,7 +211,9 @@ pub(super) fn route(command: &mut Command<'_>, state: &mut RouteState<'_, '_>) -
         }
         None => delivery_by_code(payload, state),
     };
-    let action = guard_lost_transaction(payload, state)
+    let refusal = session.status.refusal(info.transaction.role);
+    let action = refusal
+        .map(Action::Respond)
         .or_else(|| obstacle(payload, &info, kill, state))
         .or_else(|| reject_xa_write(payload, &info, state))
         .or_else(|| guard_binlog(payload, &info, state))
@@ -280,19 +278,9 @@ fn delivery_by_code(payload: &[u8], state: &RouteState<'_, '_>) -> Option<Delive
         Some(COM_CHANGE_USER) if state.session.sends_clear_password() => Some(Delivery::ChangeUser),
         Some(COM_STMT_PREPARE) if is_translated => Some(Delivery::RenumberedPrepare),
         // Only the main loop ends a lost transaction, and restores the continuity.
-        _ if state.lost_transaction != LostTransaction::None => Some(Delivery::Plain),
+        _ if state.session.status.may_refuse() => Some(Delivery::Plain),
         _ => (is_translated || state.continuity != Continuity::Intact).then_some(Delivery::Plain),
     }
-}
-
-/// Returns the action for a command that continues a lost transaction.
-fn guard_lost_transaction(payload: &[u8], state: &RouteState<'_, '_>) -> Option<Action> {
-    if state.lost_transaction == LostTransaction::None {
-        return None;
-    }
-    let role = state.session.transaction_role(payload);
-    let response = state.lost_transaction.response(role, Instant::now());
-    response.map(Action::Respond)
 }
 
 /// Returns the action for a command that must not reach the server, now or at all.

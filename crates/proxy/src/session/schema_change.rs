@@ -346,7 +346,7 @@ async fn try_statement(
         Some(code) if expected_errors.contains(&code) => {
             // Like all DDL, the statement committed the open transaction, but an error packet does
             // not report that.
-            relay.state_mut().status.clear_transaction();
+            relay.state_mut().status.on_transaction_ended();
             relay.state_mut().commits.mark_missed_commit();
             None
         }

@@ -12,19 +12,19 @@ mod commit_mark;
 mod commits;
 mod connection_id;
 mod effects;
-mod empty_transaction;
 mod found_rows;
 mod implicit_snapshot;
 mod inherited;
 mod insert_id;
 mod login;
+mod lost_transaction;
 mod parameters;
 mod pins;
 mod prepared;
 mod settings;
 mod stable_view;
 mod status;
-mod transaction_control;
+mod transaction;
 mod variables;
 
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -35,7 +35,7 @@ use tokio::sync::watch;
 use quorate_sql::ClientCharset;
 
 use crate::login::authenticate::ClientAccount;
-use crate::packets::error_packet::{ER_LOCK_DEADLOCK, PDO_COMMIT};
+use crate::packets::error_packet::ER_LOCK_DEADLOCK;
 use crate::packets::protocol::{
     CLIENT_SESSION_TRACK, COM_CHANGE_USER, COM_FIELD_LIST, COM_INIT_DB, COM_PING, COM_PROCESS_KILL,
     COM_QUERY, COM_QUIT, COM_RESET_CONNECTION, COM_SET_OPTION, COM_STMT_CLOSE, COM_STMT_EXECUTE,
@@ -48,9 +48,7 @@ use crate::packets::response::{
     ExpectedPacket, MAX_PAYLOAD_LENGTH, error_code, parse_ok_counts, status_flags,
 };
 use crate::sql::SqlDialect;
-use crate::sql::analysis::{
-    SessionStateEffect, StatementCommitBehavior, StatementInfo, StatementKind,
-};
+use crate::sql::analysis::{SessionStateEffect, StatementInfo, StatementKind};
 use crate::sql::autocommit::AutocommitStatement;
 use crate::sql::binlog_bypass::BinlogBypass;
 use crate::sql::kill::KillStatement;
@@ -59,7 +57,7 @@ use crate::sql::raw_text;
 use crate::sql::session_setting::SessionSetting;
 use crate::sql::stored_programs::StoredPrograms;
 use crate::sql::syntax::contains_ignore_case;
-use crate::sql::transaction_role::{TransactionRole, leaves_autocommit};
+use crate::sql::transaction::{StatementCommitBehavior, TransactionEffect, TransactionRole};
 use crate::sql::{SqlToken, SqlTokenizer};
 use command::LastCommand;
 pub(super) use commit_mark::CommitMark;
@@ -72,13 +70,13 @@ use inherited::InheritedSettings;
 pub(super) use inherited::SettingsSnapshot;
 use insert_id::InsertIdTracker;
 use login::LoginParams;
+pub(super) use lost_transaction::{LostTransactionResponse, RefusalScope};
 use pins::SessionPins;
 use prepared::PreparedStatements;
 pub(super) use prepared::{PreparedStatement, statement_id};
 use settings::SessionSettings;
 use stable_view::{CommandOutcome, StableView};
 use status::SessionStatus;
-use transaction_control::TransactionControl;
 pub(super) use variables::UnreadVariables;
 use variables::has_user_variable;
 
@@ -100,8 +98,6 @@ pub(super) struct SessionState {
     pub(super) variables: UnreadVariables,
     pub(super) prepared: PreparedStatements,
     pins: SessionPins,
-    /// The last statement, if it only began a transaction.
-    last_begin: Option<&'static str>,
     pub(super) commits: SessionCommits,
     pub(super) mark: CommitMark,
     pub(super) insert_id: InsertIdTracker,
@@ -151,68 +147,6 @@ impl SessionState {
             && !self.inherited.needs_reading()
             && self.displaced_lock_timeout_s.is_none()
             && self.migration_blocker().is_none()
-    }
-
-    /// Returns whether the client expects a transaction to be open after the command in flight,
-    /// unless that ends it. The server reports one only in the response to its first statement.
-    pub(super) fn expects_open_transaction(&self) -> bool {
-        let opens = |text| leaves_autocommit(text, self.dialect());
-        !self.status.autocommits()
-            || !self.command.info().defines_routine && self.last_text().is_some_and(opens)
-    }
-
-    pub(super) fn transaction_role(&self, payload: &[u8]) -> TransactionRole {
-        let of_text = |text| TransactionRole::of_text(text, self.dialect());
-        match payload {
-            [COM_PING, ..] => TransactionRole::Ping,
-            // Some clients send this before each execution. A new server has nothing to reset.
-            [COM_STMT_RESET, ..]
-                if statement_id(payload).is_some_and(|id| self.prepared.get(id).is_some()) =>
-            {
-                TransactionRole::Ping
-            }
-            [COM_RESET_CONNECTION | COM_CHANGE_USER, ..] => TransactionRole::Rollback,
-            [COM_STMT_CLOSE | COM_QUIT, ..] => TransactionRole::Independent,
-            // Some clients prepare even their `ROLLBACK`.
-            [COM_STMT_PREPARE, text @ ..] if of_text(text) != TransactionRole::Work => {
-                TransactionRole::Independent
-            }
-            _ => self
-                .sql_text(payload)
-                .map_or(TransactionRole::Work, of_text),
-        }
-    }
-
-    /// Returns whether `KILL QUERY` fails a command. Transaction control is too quick for that on a plain server.
-    pub(super) fn is_cancellable(&self, payload: &[u8]) -> bool {
-        matches!(payload, [COM_QUERY | COM_STMT_EXECUTE, ..])
-            && self.transaction_role(payload) == TransactionRole::Work
-    }
-
-    pub(super) fn is_pdo_commit(&self) -> bool {
-        self.last_text() == Some(PDO_COMMIT)
-    }
-
-    /// Returns whether the last command can commit anything.
-    pub(super) fn may_commit(&self) -> bool {
-        let info = self.command.info();
-        let is_in_transaction = !self.status.autocommits() && !self.status.is_stale();
-        match info.commit_effect {
-            _ if !matches!(self.command.code(), Some(COM_QUERY | COM_STMT_EXECUTE)) => false,
-            StatementCommitBehavior::Transactional => {
-                !(is_in_transaction || info.is_read_only && self.changed_only_rows())
-            }
-            StatementCommitBehavior::Rollback => false,
-            StatementCommitBehavior::Commit | StatementCommitBehavior::Unknown => true,
-        }
-    }
-
-    /// Returns the role of the last command.
-    pub(super) fn last_role(&self) -> TransactionRole {
-        let payload = self.command.complete();
-        payload.map_or(TransactionRole::Work, |payload| {
-            self.transaction_role(payload)
-        })
     }
 
     pub(crate) fn sends_clear_password(&self) -> bool {
@@ -417,6 +351,10 @@ impl SessionState {
             true => StatementInfo::analyze(text, self.dialect()),
             false => StatementInfo::analyze_start(text, self.dialect()),
         };
+        let with_role = |role| StatementInfo {
+            transaction: TransactionEffect::of_role(role),
+            ..StatementInfo::default()
+        };
         Arc::new(match payload.first().copied().unwrap_or_default() {
             COM_QUERY => match self.sql_text(payload) {
                 Some(text) => analyze(text),
@@ -426,15 +364,32 @@ impl SessionState {
             COM_STMT_EXECUTE => StatementInfo::unknown(SessionPinReason::UnknownCommand),
             COM_INIT_DB => StatementInfo::for_setting("database"),
             COM_SET_OPTION => StatementInfo::for_setting("option"),
-            COM_STMT_PREPARE => StatementInfo {
-                is_read_only: true,
-                prepared: Some(Arc::new(analyze(&payload[1..]))),
-                ..StatementInfo::default()
-            },
+            COM_STMT_PREPARE => {
+                let prepared = analyze(&payload[1..]);
+                // Some clients prepare even their `ROLLBACK`.
+                let role = match prepared.transaction.role {
+                    TransactionRole::Work => TransactionRole::Work,
+                    _ => TransactionRole::Independent,
+                };
+                StatementInfo {
+                    is_read_only: true,
+                    prepared: Some(Arc::new(prepared)),
+                    ..with_role(role)
+                }
+            }
+            // Some clients send this before each execution. A new server has nothing to reset.
             COM_STMT_RESET => StatementInfo {
                 is_read_only: true,
-                ..StatementInfo::default()
+                ..with_role(
+                    match statement_id(payload).and_then(|id| self.prepared.get(id)) {
+                        Some(_) => TransactionRole::Ping,
+                        None => TransactionRole::Work,
+                    },
+                )
             },
+            COM_PING => with_role(TransactionRole::Ping),
+            COM_RESET_CONNECTION | COM_CHANGE_USER => with_role(TransactionRole::Rollback),
+            COM_STMT_CLOSE | COM_QUIT => with_role(TransactionRole::Independent),
             COM_FIELD_LIST | COM_STMT_FETCH => StatementInfo {
                 reveals_data: true,
                 ..StatementInfo::default()
@@ -595,6 +550,9 @@ impl SessionState {
 
     fn on_success(&mut self, head: &[u8], before: ExpectedPacket) {
         if !ends_result(head, before, ExpectedPacket::Command) {
+            if self.command.code() != Some(COM_STMT_PREPARE) {
+                self.status.set_empty_transaction(None);
+            }
             return self.apply_command();
         }
         if self.commits.apply_reported_commit() {
@@ -612,7 +570,11 @@ impl SessionState {
             .on_success(info, statement, rows, id, context);
         let is_plain_ok = matches!(head, [HEADER_OK, 0, 0, _, _, 0, 0, ..])
             && !matches!(info.effect, SessionStateEffect::Multiple(_));
-        let control = TransactionControl::of(info, self.last_text(), self.dialect());
+        let transaction = info.transaction;
+        let empty_transaction = match self.command.code() {
+            Some(COM_PING | COM_STMT_RESET) => self.status.empty_transaction(),
+            _ => self.plain_begin(),
+        };
         let flags = status_flags(head, false);
         let outcome = CommandOutcome {
             in_transaction: flags & SERVER_STATUS_IN_TRANS != 0,
@@ -623,7 +585,8 @@ impl SessionState {
         self.apply_command();
         self.inherited.on_success(is_plain_ok);
         self.status.set_flags(flags);
-        control.update_pins(&self.status, &mut self.pins);
+        self.status.set_empty_transaction(empty_transaction);
+        self.update_transaction_pins(transaction);
         if flags & SERVER_STATUS_CURSOR_EXISTS != 0 && flags & SERVER_STATUS_LAST_ROW_SENT == 0 {
             let reason = Some(SessionPinReason::OpenCursor);
             self.prepared.set_pin(self.command.stored(), reason);
@@ -655,6 +618,7 @@ impl SessionState {
     }
 
     fn on_error(&mut self, head: &[u8], before: ExpectedPacket) {
+        self.status.set_empty_transaction(None);
         if before == ExpectedPacket::PrepareResponse {
             // A deadlock on a metadata lock rolls back the transaction.
             if error_code(head) == Some(ER_LOCK_DEADLOCK) {
@@ -671,7 +635,7 @@ impl SessionState {
         self.insert_id.on_error(info, statement);
         self.view.on_error(info, error_code(head));
         self.found_rows.on_uncertain_effect(info);
-        if info.commit_effect != StatementCommitBehavior::Transactional {
+        if info.transaction.commit != StatementCommitBehavior::Transactional {
             self.commits.mark_missed_commit();
         }
         match info.effect {
@@ -703,7 +667,7 @@ impl SessionState {
     pub(super) fn changed_only_rows(&self) -> bool {
         let (info, dialect) = (self.command.info(), self.dialect());
         let text = self.command.complete().and_then(|_| self.last_text());
-        info.commit_effect == StatementCommitBehavior::Transactional
+        info.transaction.commit == StatementCommitBehavior::Transactional
             && info.effect == SessionStateEffect::Nothing
             && text.is_some_and(|text| self.programs.none_run_by(text, dialect))
     }
@@ -737,6 +701,10 @@ impl PacketObserver for SessionState {
         let analyzed = self.next_info.take_if(|_| is_complete);
         let info = analyzed.or_else(|| is_complete.then(|| self.analyze(self.command.stored())));
         if let Some(info) = info {
+            // An online schema change commits the transaction long before its response.
+            if info.alters_table {
+                self.status.set_empty_transaction(None);
+            }
             self.command.set_info(info);
         }
         self.prepared.on_command(self.command.stored());
@@ -757,9 +725,6 @@ impl PacketObserver for SessionState {
             if after == ExpectedPacket::Result && ok_counts(head).1 > 0 {
                 self.insert_id.mark_unknown();
             }
-        }
-        if after.is_response_complete() {
-            self.track_empty_transaction(after == ExpectedPacket::CommandOrClose);
         }
         match (before, after) {
             (ExpectedPacket::Command | ExpectedPacket::CommandOrClose, _) => {

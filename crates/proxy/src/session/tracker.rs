@@ -9,7 +9,6 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::continuity::Continuity;
-use super::lost_transaction::LostTransaction;
 use super::pause::SessionPause;
 use super::route::{Action, Command, CommandStage, RouteState, route};
 use super::state::{CommitMark, ImplicitSnapshot, SessionState};
@@ -40,7 +39,6 @@ pub(super) struct SessionTracker<'p> {
     pub(super) framing: ProtocolTracker,
     pub(super) state: SessionState,
     pub(super) continuity: Continuity,
-    pub(super) lost_transaction: LostTransaction,
     /// Whether the session left its previous replica because a freshness wait timed out.
     pub(super) has_left_stale_replica: bool,
     /// The Raft log index that this node had applied before the last command was sent. Any
@@ -77,7 +75,6 @@ impl<'p> SessionTracker<'p> {
             framing: ProtocolTracker::default(),
             state: SessionState::default(),
             continuity: Continuity::Intact,
-            lost_transaction: LostTransaction::None,
             has_left_stale_replica: false,
             sent_after: LogIndex(0),
             sent_at: Instant::now(),
@@ -100,7 +97,6 @@ impl<'p> SessionTracker<'p> {
         let mut state = RouteState {
             session: &self.state,
             continuity: self.continuity,
-            lost_transaction: self.lost_transaction,
             pause: &mut self.pause,
             splits_reads: matches!(self.port, PortKind::Split(_)),
             is_read_only: !self.port.is_writable(),
@@ -134,13 +130,12 @@ impl<'p> SessionTracker<'p> {
     /// Records that a command was not refused, and is about to be sent.
     pub(super) fn on_sending(&mut self, payload: &[u8]) {
         self.continuity.on_sending(payload);
-        // A client that reads the warnings of its failed `COMMIT` has not moved on yet.
-        if self.lost_transaction.is_open()
-            || self.lost_transaction == LostTransaction::CommitFailed
-                && !self.state.analyze(payload).reads_diagnostics
-        {
-            let role = self.state.transaction_role(payload);
-            self.lost_transaction.on_sending(role);
+        if self.state.status.may_refuse() {
+            let info = self.state.analyze(payload);
+            // A client that reads the warnings of its failed `COMMIT` has not moved on yet.
+            if self.state.status.is_transaction_lost() || !info.reads_diagnostics {
+                self.state.status.on_sending(info.transaction.role);
+            }
         }
     }
 
@@ -165,7 +160,7 @@ impl<'p> SessionTracker<'p> {
     pub(super) fn ignores_lag(&self) -> bool {
         let state = &self.state;
         let has_results = || match self.framing.is_between_commands() {
-            true => state.status.in_transaction() && state.empty_transaction().is_none(),
+            true => state.status.has_results(),
             false => !state.status.autocommits(),
         };
         !self.port.is_writable()

@@ -18,23 +18,11 @@ use crate::sql::pin_reason::SessionPinReason;
 use crate::sql::resources::{LockOrTempTableChange, resource_change};
 use crate::sql::session_setting::SessionSetting;
 use crate::sql::syntax::is_one_of;
+use crate::sql::transaction::{StatementCommitBehavior, TransactionEffect};
 use crate::sql::view_change::ViewChange;
 use crate::sql::{SqlDialect, SqlToken, SqlTokenizer, raw_text};
 use scanner::{TokenScanner, scan_effect};
 use set::analyze_set;
-
-/// Whether a statement can commit, which limits its possible outcomes if the response is lost.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum StatementCommitBehavior {
-    /// A query or DML statement. Inside an open transaction it cannot commit, and shares that
-    /// transaction's outcome.
-    Transactional,
-    Commit,
-    Rollback,
-    /// The statement may commit implicitly.
-    #[default]
-    Unknown,
-}
 
 /// The effect that a successful statement has on the value of `FOUND_ROWS()`. Among several
 /// statements, the later variant prevails.
@@ -163,7 +151,7 @@ impl SessionStateEffect {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct StatementInfo {
     pub(crate) kind: StatementKind,
-    pub(crate) commit_effect: StatementCommitBehavior,
+    pub(crate) transaction: TransactionEffect,
     pub(crate) effect: SessionStateEffect,
     pub(crate) kill: Option<KillStatement>,
     /// Whether any statement of the command is a `KILL`, whatever its target.
@@ -285,7 +273,7 @@ impl StatementInfo {
         use StatementKind::{Delete, Insert, Replace, Update};
         let info = Self::analyze(text, dialect);
         let is_dml = matches!(info.kind, Insert | Replace | Update | Delete)
-            && info.commit_effect == StatementCommitBehavior::Transactional;
+            && info.transaction.commit == StatementCommitBehavior::Transactional;
         match is_dml {
             true => Self {
                 found_rows_effect: FoundRowsEffect::MaySet,
@@ -331,7 +319,9 @@ impl StatementInfo {
         let any = |is: fn(&Self) -> bool| all.iter().any(is);
         Self {
             kind: all[0].kind,
-            commit_effect: StatementCommitBehavior::Unknown,
+            transaction: all[1..]
+                .iter()
+                .fold(all[0].transaction, |all, next| all.then(next.transaction)),
             effect,
             kill: lowest_kill(&all).filter(|_| !defines_program(text, dialect)),
             has_kill: any(|one| one.has_kill),
@@ -373,7 +363,7 @@ impl StatementInfo {
         };
         let (second, rest) = (tokens.peek().copied(), tokens.clone());
         let kind = StatementKind::from_tokens(first, second);
-        let (commit_effect, keyword_effect) = effects_of_kind(kind, tokens.clone());
+        let keyword_effect = effect_of_kind(kind, tokens.clone());
         let mut scanner = TokenScanner::new(kind);
         scanner.info.reveals_data = reveals_data_without_subquery(kind);
         tokens.for_each(|token| scanner.scan(token));
@@ -418,7 +408,7 @@ impl StatementInfo {
         let reads = kind.is_query() || matches!(kind, StatementKind::Show | StatementKind::Explain);
         Self {
             kind,
-            commit_effect,
+            transaction: TransactionEffect::of_statement(kind, text, dialect),
             effect: held.map_or(effect, SessionStateEffect::Resource),
             kill: (kind == StatementKind::Kill)
                 .then(|| KillStatement::parse(rest))
@@ -524,14 +514,13 @@ fn sole_resource_change(text: &[u8], dialect: SqlDialect) -> Option<LockOrTempTa
     scan_effect(rest).is_none().then_some(found)
 }
 
-/// Returns the effects that follow from a statement's leading keywords. `rest` holds the tokens
+/// Returns the effect on the session that follows from a statement's leading keywords. `rest` holds the tokens
 /// after the first one.
-fn effects_of_kind<'t>(
+fn effect_of_kind<'t>(
     kind: StatementKind,
     mut rest: impl Iterator<Item = SqlToken<'t>>,
-) -> (StatementCommitBehavior, SessionStateEffect) {
+) -> SessionStateEffect {
     use SessionStateEffect::{Nothing, Pin, Setting};
-    use StatementCommitBehavior::{Commit, Rollback, Transactional, Unknown};
     use StatementKind as Kind;
     match kind {
         Kind::Select
@@ -544,14 +533,10 @@ fn effects_of_kind<'t>(
         | Kind::Replace
         | Kind::Update
         | Kind::Delete
-        | Kind::Savepoint => (Transactional, Nothing),
-        Kind::Commit | Kind::Rollback => match rest.find(|token| !token.is_word("work")) {
-            None if kind == Kind::Commit => (Commit, Nothing),
-            None => (Rollback, Nothing),
-            Some(to) if kind == Kind::Rollback && to.is_word("to") => (Transactional, Nothing),
-            Some(_) => (Unknown, Nothing),
-        },
-        Kind::Begin
+        | Kind::Savepoint
+        | Kind::Commit
+        | Kind::Rollback
+        | Kind::Begin
         | Kind::Call
         | Kind::Load
         | Kind::Create(_)
@@ -566,20 +551,20 @@ fn effects_of_kind<'t>(
         | Kind::Repair
         | Kind::Kill
         | Kind::Purge
-        | Kind::Unlock => (Unknown, Nothing),
-        Kind::Set => (Unknown, analyze_set(rest)),
+        | Kind::Unlock => Nothing,
+        Kind::Set => analyze_set(rest),
         Kind::Use => match (rest.next(), rest.next()) {
             (Some(SqlToken::Word(_) | SqlToken::Quoted(_)), None) => {
-                (Unknown, Setting(SessionSetting::for_target("database")))
+                Setting(SessionSetting::for_target("database"))
             }
-            _ => (Unknown, Pin(SessionPinReason::UnknownStatement)),
+            _ => Pin(SessionPinReason::UnknownStatement),
         },
-        Kind::Flush if !rest.any(|word| word.is_any(&["lock", "export"])) => (Unknown, Nothing),
-        Kind::Flush | Kind::Lock => (Unknown, Pin(SessionPinReason::LockedTables)),
-        Kind::Prepare => (Unknown, Pin(SessionPinReason::SqlPrepare)),
-        Kind::Handler => (Unknown, Pin(SessionPinReason::Handler)),
-        Kind::Xa => (Unknown, Pin(SessionPinReason::Xa)),
-        Kind::Other => (Unknown, Pin(SessionPinReason::UnknownStatement)),
+        Kind::Flush if !rest.any(|word| word.is_any(&["lock", "export"])) => Nothing,
+        Kind::Flush | Kind::Lock => Pin(SessionPinReason::LockedTables),
+        Kind::Prepare => Pin(SessionPinReason::SqlPrepare),
+        Kind::Handler => Pin(SessionPinReason::Handler),
+        Kind::Xa => Pin(SessionPinReason::Xa),
+        Kind::Other => Pin(SessionPinReason::UnknownStatement),
     }
 }
 

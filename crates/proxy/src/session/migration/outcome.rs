@@ -9,14 +9,13 @@ use crate::packets::error_packet::{self, RollbackCause};
 use crate::packets::frames::packet;
 use crate::packets::protocol_tracker::ErrorPacketPlacement;
 use crate::session::error::{CloseReason, MigrationError};
-use crate::session::lost_transaction::LostTransaction;
 use crate::session::refusal::{report_cancelled_and_lost, report_rollback, send_ok};
 use crate::session::relay::SessionRelay;
 use crate::session::state::SessionState;
 use crate::session::tracker::SessionTracker;
 use crate::sql::SqlToken;
-use crate::sql::analysis::{StatementCommitBehavior, StatementKind};
-use crate::sql::transaction_role::TransactionRole;
+use crate::sql::analysis::StatementKind;
+use crate::sql::transaction::{StatementCommitBehavior, TransactionRole};
 use crate::{Cancellation, LoggedCommit, TicketedConnection};
 
 /// The response that a client receives once its session has migrated.
@@ -43,14 +42,14 @@ pub(super) fn plan_response(
     if is_retry {
         return Ok(PlannedResponse::Nothing);
     }
-    let is_lost = state.status.in_transaction() && state.empty_transaction().is_none();
+    let is_lost = state.status.has_results();
     let response = match framing.error_delivery() {
         _ if framing.is_between_commands() => PlannedResponse::Nothing,
         ErrorPacketPlacement::Packet(sequence) if framing.is_awaiting_response() => {
             let role = state.last_role();
             let is_unwinding = role == TransactionRole::Unwind && is_lost;
-            if state.command.info().commit_effect == StatementCommitBehavior::Rollback {
-                tracker.state.status.clear_transaction();
+            if state.command.info().transaction.commit == StatementCommitBehavior::Rollback {
+                tracker.state.status.on_transaction_ended();
                 return Ok(PlannedResponse::Ok(sequence));
             }
             if let Some(reason) = state.command.info().effect.unanalyzed_reason() {
@@ -66,8 +65,7 @@ pub(super) fn plan_response(
         _ => return Err(MigrationError::PartialTransfer),
     };
     if is_lost {
-        tracker.lost_transaction = LostTransaction::Unreported;
-        tracker.state.status.clear_transaction();
+        tracker.state.status.on_transaction_lost();
     }
     Ok(response)
 }
@@ -78,7 +76,7 @@ fn commits_of_command(state: &SessionState, accepted: &[LoggedCommit]) -> Option
     let commits = state.commits.of_last_command(accepted)?;
     let info = state.command.info();
     // A procedure and a multi-statement command may have been interrupted after any commit.
-    let is_one_statement = info.commit_effect != StatementCommitBehavior::Unknown
+    let is_one_statement = info.transaction.commit != StatementCommitBehavior::Unknown
         || info.kind != StatementKind::Call
             && state.command.complete().is_some()
             && state
@@ -109,7 +107,7 @@ pub(super) async fn respond_from_log(
     let gtids = gtids.ok_or(CloseReason::ServerLost)?;
     let (was_open, commit_effect) = (
         state.status.in_transaction(),
-        state.command.info().commit_effect,
+        state.command.info().transaction.commit,
     );
     let retry = retryable_command(state).map(|command| packet(0, command));
     match gtids.as_slice() {
@@ -130,11 +128,11 @@ pub(super) async fn respond_from_log(
         }
         [] => report_rollback(relay, sequence, RollbackCause::ServerFailed).await?,
         [_] if commit_effect == StatementCommitBehavior::Commit => {
-            state.status.clear_transaction();
+            state.status.on_transaction_ended();
             send_ok(relay, sequence).await?;
         }
         [earlier @ .., last] => {
-            state.status.clear_transaction();
+            state.status.on_transaction_ended();
             let status = state.status.flags_after_rollback();
             let rebuilt = rebuild_response(relay, &gtids, was_open, writer).await;
             let Some(OkPacketFields { rows, id }) = rebuilt else {

@@ -23,9 +23,7 @@ pub(super) fn retryable_command(state: &SessionState) -> Option<&[u8]> {
     let is_retryable = state.command.may_retry()
         || is_retryable_write(state, payload)
         || state.plain_begin().is_some();
-    let is_first = !state.status.in_transaction()
-        || state.empty_transaction().is_some()
-        || !Rule::OnlyFirstStatementsAreRetried.holds();
+    let is_first = !state.status.has_results() || !Rule::OnlyFirstStatementsAreRetried.holds();
     (is_retryable && is_first && !may_have_external_effects(&tokens)).then_some(payload)
 }
 

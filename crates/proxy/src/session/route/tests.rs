@@ -11,7 +11,9 @@ use crate::packets::protocol::{
 };
 use crate::pump::PumpHooks;
 use crate::session::state::CommitMark;
+use crate::session::state::RefusalScope;
 use crate::session::tracker::SessionTracker;
+use crate::sql::transaction::TransactionRole;
 use crate::testing::{TestCluster, account, epoch, packet};
 
 const OK: &[u8] = &[0, 0, 0, 2, 0, 0, 0];
@@ -64,7 +66,6 @@ fn action_with_online_alter(cluster: &TestCluster, session: &SessionState, bytes
     let mut state = RouteState {
         session,
         continuity: Continuity::Intact,
-        lost_transaction: LostTransaction::None,
         pause: &mut pause,
         splits_reads: false,
         is_read_only: false,
@@ -266,14 +267,12 @@ async fn switchover_waits_for_command_or_command_for_switchover() {
 #[tokio::test(start_paused = true)]
 async fn rejects_commands_that_continue_a_lost_transaction() {
     let (cluster, port) = (start_cluster().await, PortKind::ReadWrite);
-    let mut session = new_session(&cluster, &port);
     let [rejected, refused, open] = [
         LostTransactionResponse::RolledBack,
         LostTransactionResponse::RollbackRequired,
         LostTransactionResponse::StillOpen,
     ]
     .map(Action::Respond);
-    exchange(&mut session, &prepare("COMMIT"), PREPARED_AS_7);
     let reset = packet(0, &[COM_STMT_RESET, 7, 0, 0, 0]);
     let close = packet(0, &[COM_STMT_CLOSE, 7, 0, 0, 0]);
     // Each command has the actions before and after the rollback was first reported.
@@ -292,14 +291,17 @@ async fn rejects_commands_that_continue_a_lost_transaction() {
         (packet(0, EXECUTE_7), rejected, rejected, false),
         (close, SEND, SEND, false),
     ] {
-        session.lost_transaction = LostTransaction::Unreported;
+        let mut session = new_session(&cluster, &port);
+        exchange(&mut session, &prepare("COMMIT"), PREPARED_AS_7);
+        session.state.status.on_transaction_lost();
         assert_eq!(action(&mut session, &command), unreported, "{command:?}");
-        session.lost_transaction = LostTransaction::Reported(Instant::now());
+        let status = &mut session.state.status;
+        status.on_rolled_back(TransactionRole::Work, RefusalScope::Transaction);
         assert_eq!(action(&mut session, &command), reported, "{command:?}");
         if reported == SEND {
             session.on_sending(&command[HEADER_BYTES..]);
         }
-        let is_lost = session.lost_transaction.is_open();
+        let is_lost = session.state.status.is_transaction_lost();
         assert_eq!(is_lost, !ends_transaction, "{command:?}");
     }
 }

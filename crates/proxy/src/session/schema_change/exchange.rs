@@ -50,7 +50,7 @@ pub(super) async fn prepare_exchange(
         return Ok(AlterOutcome::Response(mark_plain(response, &reason)));
     }
     // The statement committed the open transaction, but an error packet does not report that.
-    relay.state_mut().status.clear_transaction();
+    relay.state_mut().status.on_transaction_ended();
     let names = altered.join(" and ");
     if !may_rebuild {
         let remedy = format!(

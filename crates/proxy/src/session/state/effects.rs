@@ -12,12 +12,11 @@ use crate::packets::protocol::{
     COM_PROCESS_KILL, COM_QUERY, COM_REFRESH, COM_RESET_CONNECTION, COM_SET_OPTION, COM_STATISTICS,
     COM_STMT_EXECUTE, COM_STMT_FETCH, COM_STMT_PREPARE, COM_STMT_RESET,
 };
-use crate::sql::analysis::{
-    SessionStateEffect, StatementCommitBehavior, StatementInfo, StatementKind,
-};
+use crate::sql::analysis::{SessionStateEffect, StatementInfo, StatementKind};
 use crate::sql::pin_reason::SessionPinReason;
 use crate::sql::resources::selects_only_get_lock;
 use crate::sql::session_setting::SessionSetting;
+use crate::sql::transaction::StatementCommitBehavior;
 
 impl SessionState {
     /// Notices a row with which `GET_LOCK()` reports a timeout.
@@ -46,7 +45,7 @@ impl SessionState {
                 if self.command.info().kind == StatementKind::Begin {
                     self.pins.on_begin();
                 }
-                if self.command.info().commit_effect == StatementCommitBehavior::Commit {
+                if self.command.info().transaction.commit == StatementCommitBehavior::Commit {
                     self.pins.on_transaction();
                 }
                 match command {

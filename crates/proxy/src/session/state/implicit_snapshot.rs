@@ -3,9 +3,8 @@
 //! No response shows that moment: a query with `WHERE 0`, for example, takes no snapshot. The
 //! replica's list of transactions does, as long as nothing else can have put the transaction there.
 
-use crate::sql::analysis::{
-    SessionStateEffect, StatementCommitBehavior, StatementInfo, StatementKind,
-};
+use crate::sql::analysis::{SessionStateEffect, StatementInfo, StatementKind};
+use crate::sql::transaction::StatementCommitBehavior;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum ImplicitSnapshot {
@@ -57,7 +56,7 @@ fn is_savepoint_statement(info: &StatementInfo) -> bool {
     matches!(
         info.kind,
         StatementKind::Savepoint | StatementKind::Rollback
-    ) && info.commit_effect == StatementCommitBehavior::Transactional
+    ) && info.transaction.commit == StatementCommitBehavior::Transactional
 }
 
 #[cfg(test)]

@@ -1,10 +1,15 @@
-//! The capabilities and status flags of a session, and whether the flags are still current.
+//! The owner of a session's transaction: the server's status flags, whether they are still current, whether the
+//! transaction is still empty, and whether it was lost with its server.
 
+use tokio::time::Instant;
+
+use super::lost_transaction::{LostTransaction, LostTransactionResponse, RefusalScope};
 use crate::packets::frames::query;
 use crate::packets::protocol::{
     CLIENT_QUERY_ATTRIBUTES, SERVER_SESSION_STATE_CHANGED, SERVER_STATUS_AUTOCOMMIT,
     SERVER_STATUS_IN_TRANS, SERVER_STATUS_IN_TRANS_READONLY, SERVER_STATUS_NO_BACKSLASH_ESCAPES,
 };
+use crate::sql::transaction::TransactionRole;
 
 /// The part of the session state that is unknown after an error. An error packet reports neither
 /// whether a transaction is open nor what changed before the error.
@@ -18,14 +23,18 @@ enum Staleness {
     AnyState,
 }
 
-/// The protocol state that the client and the server have agreed on.
-#[derive(Debug, Default)]
+/// The protocol state that the client and the server have agreed on. The flags never show a lost transaction, because the
+/// current server does not have it.
+#[derive(Clone, Debug, Default)]
 pub(crate) struct SessionStatus {
     /// The capability flags that the client requested at login.
     capabilities: u32,
     /// The server status flags of the last OK or EOF packet.
     flags: u16,
     staleness: Staleness,
+    /// The `BEGIN` of the open transaction, while the client has seen nothing else of it.
+    empty_transaction: Option<&'static str>,
+    lost: LostTransaction,
 }
 
 impl SessionStatus {
@@ -58,8 +67,47 @@ impl SessionStatus {
         self.flags & SERVER_STATUS_AUTOCOMMIT != 0 && !self.in_transaction()
     }
 
-    pub(crate) fn flags(&self) -> u16 {
-        self.flags
+    /// Returns the statement that recreates the open transaction, if that is empty. It then has no snapshot, lock or
+    /// change, and can begin again on another server.
+    pub(crate) fn empty_transaction(&self) -> Option<&'static str> {
+        self.empty_transaction
+    }
+
+    /// Returns whether a transaction is open that no other server can continue.
+    pub(crate) fn has_results(&self) -> bool {
+        self.in_transaction() && self.empty_transaction.is_none()
+    }
+
+    /// Returns whether the client may consider a transaction open that no server has.
+    pub(crate) fn is_transaction_lost(&self) -> bool {
+        self.lost.is_open()
+    }
+
+    /// Returns whether the client has yet to end a lost transaction, whichever commands it has sent so far.
+    pub(super) fn awaits_rollback(&self) -> bool {
+        matches!(
+            self.lost,
+            LostTransaction::Unreported | LostTransaction::Reported(_)
+        )
+    }
+
+    /// Returns whether [`Self::refusal`] has a response for any command.
+    pub(crate) fn may_refuse(&self) -> bool {
+        self.lost != LostTransaction::None
+    }
+
+    /// Returns the response to a command that continues a lost transaction, or `None` if it goes to the server.
+    pub(crate) fn refusal(&self, role: TransactionRole) -> Option<LostTransactionResponse> {
+        self.may_refuse()
+            .then(|| self.lost.response(role, Instant::now()))?
+    }
+
+    /// Returns the flags for the proxy's own OK packet, which show a lost transaction as open.
+    pub(crate) fn flags_for_client(&self) -> u16 {
+        match self.lost.is_open() {
+            true => self.flags | SERVER_STATUS_IN_TRANS,
+            false => self.flags,
+        }
     }
 
     /// Returns the last status flags, without those for an open transaction and for reported state
@@ -71,8 +119,46 @@ impl SessionStatus {
     }
 
     /// Records that the transaction has ended, although the server did not report it.
-    pub(crate) fn clear_transaction(&mut self) {
-        self.flags = self.flags_after_rollback();
+    pub(crate) fn on_transaction_ended(&mut self) {
+        self.set_flags(self.flags_after_rollback());
+    }
+
+    /// Records that the client's transaction no longer exists, and that the client has yet to learn of it.
+    pub(crate) fn on_transaction_lost(&mut self) {
+        self.on_transaction_ended();
+        self.lost = LostTransaction::Unreported;
+    }
+
+    /// Records that a command gets an error because its transaction no longer exists.
+    pub(crate) fn on_rolled_back(&mut self, role: TransactionRole, scope: RefusalScope) {
+        self.on_transaction_ended();
+        self.lost.on_error(role, scope, Instant::now());
+    }
+
+    /// Records that a server gets a command for which there was no [`Self::refusal`].
+    pub(crate) fn on_sending(&mut self, role: TransactionRole) {
+        self.lost.on_sending(role);
+    }
+
+    /// Ends the refusal of pipelined commands, unless the client has sent another one.
+    pub(crate) fn end_refused_pipeline(&mut self, has_pipelined: impl FnOnce() -> bool) {
+        if self.lost == LostTransaction::Pipelined && !has_pipelined() {
+            self.lost = LostTransaction::None;
+        }
+    }
+
+    /// Records the statement that recreates the open transaction, or that it has more than a `BEGIN`.
+    pub(super) fn set_empty_transaction(&mut self, begin: Option<&'static str>) {
+        self.empty_transaction = begin.filter(|_| self.in_transaction());
+    }
+
+    /// Panics if the transaction is in two states at once.
+    pub(crate) fn assert_invariants(&self) {
+        assert!(!(self.lost.is_open() && self.in_transaction()), "{self:?}");
+        assert!(
+            self.empty_transaction.is_none() || self.in_transaction(),
+            "{self:?}"
+        );
     }
 
     /// Returns whether the server has yet to report what happened before its last error.
@@ -84,9 +170,8 @@ impl SessionStatus {
         self.staleness == Staleness::AnyState
     }
 
-    /// Records that no report is outstanding, for example because the last error came from the
-    /// proxy itself.
-    pub(crate) fn mark_current(&mut self) {
+    /// Records that no report is outstanding.
+    pub(super) fn mark_current(&mut self) {
         self.staleness = Staleness::Current;
     }
 
@@ -96,11 +181,12 @@ impl SessionStatus {
 
     pub(super) fn set_flags(&mut self, flags: u16) {
         self.flags = flags;
+        self.set_empty_transaction(self.empty_transaction);
     }
 
     /// Records the failure of a statement that can only have changed rows.
     pub(super) fn on_row_error(&mut self) {
-        if self.autocommits() {
+        if self.autocommits() || self.lost.is_open() {
             return;
         }
         if self.staleness == Staleness::Current {
@@ -117,6 +203,7 @@ impl SessionStatus {
     }
 
     pub(super) fn reset(&mut self) {
-        (self.flags, self.staleness) = (0, Staleness::Current);
+        self.set_flags(0);
+        self.mark_current();
     }
 }

@@ -297,7 +297,7 @@ fn error_blocks_migration_until_next_ok() {
     session.ok("BEGIN", 0, IN_TRANS);
     session.command(COM_QUERY, "INSERT INTO t VALUES (1)");
     assert_eq!(
-        session.state.command.info().commit_effect,
+        session.state.command.info().transaction.commit,
         StatementCommitBehavior::Transactional
     );
     session.server(1, ERROR);
@@ -325,7 +325,7 @@ fn tracks_prepared_statement_until_closed() {
     );
     session.client(0, &[COM_STMT_EXECUTE, 5, 0, 0, 0, 0, 1, 0, 0, 0]);
     assert_eq!(
-        session.state.command.info().commit_effect,
+        session.state.command.info().transaction.commit,
         StatementCommitBehavior::Transactional
     );
     session.server(1, OK);

@@ -8,11 +8,11 @@ fn analyze(text: &str) -> StatementInfo {
 
 fn effects(text: &str) -> (StatementCommitBehavior, SessionStateEffect) {
     let StatementInfo {
-        commit_effect,
+        transaction,
         effect,
         ..
     } = analyze(text);
-    (commit_effect, effect)
+    (transaction.commit, effect)
 }
 
 #[test]

@@ -132,12 +132,12 @@ fn transaction_is_empty_only_after_a_plain_begin() {
             session.ok(statement, 0, IN_TRANS);
         }
         assert_eq!(
-            session.state.empty_transaction(),
+            session.state.status.empty_transaction(),
             expected,
             "{statements:?}"
         );
         session.exchange("DELETE FROM t", ERROR);
-        assert_eq!(session.state.empty_transaction(), None);
+        assert_eq!(session.state.status.empty_transaction(), None);
     }
 }
 

@@ -63,7 +63,7 @@ fn parameter_values_are_not_sql() {
     session.client(0, &[EXECUTE_5, data.as_bytes()].concat());
     assert!(session.state.check_continuation(b"a;", b"GET_LOCK"));
     assert_eq!(
-        session.state.command.info().commit_effect,
+        session.state.command.info().transaction.commit,
         StatementCommitBehavior::Transactional
     );
 }

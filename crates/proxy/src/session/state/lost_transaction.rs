@@ -10,7 +10,7 @@ use std::time::Duration;
 use quorate_types::Rule;
 use tokio::time::Instant;
 
-use crate::sql::transaction_role::TransactionRole;
+use crate::sql::transaction::TransactionRole;
 
 /// How long after the first error statements are refused. A later one closes the session, so that a
 /// pool replaces a connection that was returned without a rollback.
@@ -34,7 +34,7 @@ pub(super) enum LostTransaction {
 
 /// The proxy's own response to a command of a lost transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum LostTransactionResponse {
+pub(crate) enum LostTransactionResponse {
     /// Error 1213.
     RolledBack,
     /// Error 1213, with the advice to roll back.
@@ -47,7 +47,7 @@ pub(super) enum LostTransactionResponse {
 
 /// The commands after an error that may belong to the same transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum RefusalScope {
+pub(crate) enum RefusalScope {
     Nothing,
     Pipeline,
     Transaction,
