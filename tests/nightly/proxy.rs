@@ -6,6 +6,7 @@ mod account_changes;
 mod bank;
 mod cancellation;
 mod connectors;
+mod crash_bystanders;
 mod dead_client;
 mod dump_tools;
 mod host_restrictions;

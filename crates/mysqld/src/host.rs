@@ -44,6 +44,17 @@ pub struct ProcessActivity {
     pub disk_bytes: u64,
 }
 
+/// What is known about the reason why a mysqld has exited.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum ExitCause {
+    #[default]
+    Unknown,
+    /// Another process than the node has sent it SIGKILL, as an operator or the kernel's OOM killer does.
+    Killed,
+    /// It has crashed in the threads of these client connections.
+    Crashed(Vec<u32>),
+}
+
 /// Name of the file that marks a data directory as the initial copy of an external source. It
 /// describes the source that the new cluster will follow, encoded as in the Raft log.
 pub const INITIAL_SOURCE_FILE: &str = "quorate-source.bin";
@@ -185,6 +196,9 @@ pub trait Host: Clone + Send + Sync + 'static {
     /// Waits until all threads of the process have exited, and reaps it if it is a child. May be
     /// called repeatedly.
     fn wait_for_exit(&self, process: &Self::Process) -> impl Future<Output = ()> + Send;
+
+    /// Returns why the process has exited. Call it right after [`Self::wait_for_exit`], before the next process is ready.
+    fn exit_cause(&self, process: &Self::Process) -> impl Future<Output = ExitCause> + Send;
 
     /// Returns how much work the process has done, which shows whether a long operation makes progress.
     fn activity(&self, process: &Self::Process) -> ProcessActivity;

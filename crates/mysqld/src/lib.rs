@@ -48,8 +48,8 @@ pub use files::lock::{FileLock, machine_lock};
 pub use files::replace::{replace_file, sync_dir, sync_tree, wait_for_disk};
 pub use host::marker::{DatadirMarker, MarkerParseError};
 pub use host::{
-    BinlogFiles, CloneTempDir, DatadirOrProcessError, DatadirStateFile, Host, INITIAL_SOURCE_FILE,
-    ProcessActivity, ServiceManagerError, Signal,
+    BinlogFiles, CloneTempDir, DatadirOrProcessError, DatadirStateFile, ExitCause, Host,
+    INITIAL_SOURCE_FILE, ProcessActivity, ServiceManagerError, Signal,
 };
 pub use install::apt::{fetch_debian_packages, fetch_debian_tool, fetch_mysql_packages};
 pub use install::cache::default_cache;

@@ -6,6 +6,7 @@
 
 pub(crate) mod apparmor;
 pub(crate) mod exec_server;
+mod exit_cause;
 pub(crate) mod first_session;
 pub(crate) mod local_host;
 pub(crate) mod process_io;

@@ -111,6 +111,9 @@ pub(crate) async fn serve_session(
     } else if let Some(text) = reason.message(&port, may_have_committed) {
         let retry = match state.is_pdo_commit() {
             true => AutomaticRetry::Harmless,
+            false if state.command.is_retry() && !framing.is_between_commands() => {
+                AutomaticRetry::Harmful
+            }
             false => reason.automatic_retry(may_have_committed),
         };
         close_with_error(relay.client.io, framing, &text, retry).await;

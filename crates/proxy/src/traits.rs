@@ -15,6 +15,7 @@ use quorate_net::{BindAddress, BoxIo, Endpoint, Net, TlsInterceptor};
 use quorate_types::{
     ClusterView, Epoch, Gtid, LogIndex, NodeId, SchemaChangeSpec, Secret, error_chain,
 };
+use quorate_wire::v1::LastExitReply;
 use tokio::sync::watch;
 
 use crate::{AccountSnapshot, Cancellation, CancelledCommand, FreshReadSource, StoredPrograms};
@@ -186,6 +187,11 @@ pub type CancelledStatements = Arc<BTreeMap<u32, Cancellation>>;
 pub trait Interruptions: Send + Sync + 'static {
     /// Asks the primary of an epoch that has ended. Returns `None` if its node does not know, or does not respond.
     fn cancelled_statements(&self, epoch: Epoch) -> BoxFuture<'_, Option<CancelledStatements>>;
+
+    /// Asks a node why its server has just exited. Returns `None` if the node does not respond, or runs an older release.
+    fn last_exit(&self, _node: NodeId) -> BoxFuture<'_, Option<LastExitReply>> {
+        ready(None).boxed()
+    }
 
     /// Reports to the other nodes that mysqld has accepted a `KILL` of a session on their ports. Omits those that do
     /// not respond quickly.

@@ -20,8 +20,8 @@ use quorate_types::{
 };
 use quorate_wire::v1::{
     CancelledRequest, CheckSizeRequest, CommitsRequest, EffectsRequest, HasSnapshotRequest,
-    LocalNamesRequest, Nothing, ProxyAccountReply, ProxyAccountRequest, ShownRequest,
-    effects_reply, proxy_view,
+    LastExitReply, LastExitRequest, LocalNamesRequest, Nothing, ProxyAccountReply,
+    ProxyAccountRequest, ShownRequest, effects_reply, proxy_view,
 };
 use tokio::sync::watch;
 use tonic::Status;
@@ -183,6 +183,13 @@ impl Interruptions for RemoteServices {
                 node.cancelled(request).await
             });
         call.map(|reply| reply.ok().map(decode_cancelled)).boxed()
+    }
+
+    fn last_exit(&self, node: NodeId) -> BoxFuture<'_, Option<LastExitReply>> {
+        let call = self.cluster.call(node, |mut node| async move {
+            node.last_exit(LastExitRequest {}).await
+        });
+        call.map(Result::ok).boxed()
     }
 }
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_mysqld::{
-    CloneTempDir, DatadirMarker, DatadirOrProcessError, DatadirStateFile, Host, MysqldSettings,
-    ProcessActivity, Signal,
+    CloneTempDir, DatadirMarker, DatadirOrProcessError, DatadirStateFile, ExitCause, Host,
+    MysqldSettings, ProcessActivity, Signal,
 };
 use quorate_types::Uuid;
 
@@ -101,6 +101,11 @@ impl Host for SimulatedHost {
         let mut alive = process.alive.subscribe();
         // This cannot fail, because `process` keeps the sender alive.
         let _ = alive.wait_for(|alive| !*alive).await;
+    }
+
+    /// The faults of the simulation never depend on a statement.
+    async fn exit_cause(&self, _: &Arc<Process>) -> ExitCause {
+        ExitCause::Killed
     }
 
     fn datadir_exists(&self) -> bool {

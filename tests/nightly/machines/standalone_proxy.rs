@@ -211,12 +211,11 @@ async fn run_events(lost_primaries: usize) {
         );
     }
     frozen.signal(Signal::CONT);
-    for round in 0..lost_primaries {
+    for _ in 0..lost_primaries {
         let primary = cluster.wait_for_primary(TIMEOUT).await;
         let errors = clients.lose_machine(&mut cluster, primary).await;
-        // Soon after another loss, a statement is not repeated, because it may be the cause.
         assert!(
-            round > 0 || errors.iter().all(|kind| *kind == ClientKind::Transactions),
+            errors.iter().all(|kind| *kind == ClientKind::Transactions),
             "{errors:?}"
         );
     }

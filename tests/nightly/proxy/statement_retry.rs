@@ -1,5 +1,5 @@
-//! The proxy retries an interrupted read on another server only if the first server did not crash.
-//! A query that crashes mysqld therefore takes down only one server.
+//! The proxy retries a long read on another server only if the first server did not crash. Otherwise the client's
+//! connection fails as on a plain server.
 
 use std::time::Duration;
 
@@ -11,6 +11,8 @@ use quorate_types::NodeId;
 
 use crate::BINARY;
 
+/// A statement that has run for longer than this may have caused the crash.
+const HARMLESS_RUN_TIME: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// A read that the split port sends to a replica, and that runs for hours.
 const ENDLESS_READ: &str = "SELECT SUM(a.v + b.v + c.v + d.v) FROM t a, t b, t c, t d";
@@ -18,7 +20,7 @@ const FILL: &str = "INSERT INTO app.t WITH RECURSIVE n (v) AS (SELECT 1 UNION AL
                     SELECT v FROM n";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn read_is_retried_after_a_switchover_but_not_after_a_crash() {
+async fn long_read_is_retried_after_a_switchover_but_not_after_a_crash() {
     let (cluster, split_ports, _certs) =
         Cluster::start_with_split_ports("statement-retry", BINARY).await;
     let client_node = cluster.wait_for_primary(TIMEOUT).await;
@@ -64,24 +66,13 @@ async fn read_is_retried_after_a_switchover_but_not_after_a_crash() {
         let mut session = connect(&cluster, port).await;
         let crash = async {
             let server = find_server(&cluster, ENDLESS_READ).await;
+            tokio::time::sleep(HARMLESS_RUN_TIME).await;
             cluster.node(server).signal_mysqld(Signal::KILL);
         };
         let (result, ()) = tokio::join!(session.run_within(ENDLESS_READ, TIMEOUT), crash);
         assert!(
-            matches!(result, Err(SqlError::Server { code: 1213, .. })),
+            matches!(&result, Err(SqlError::Unknown(text)) if text.contains("connection closed")),
             "{result:?}"
-        );
-        if port == split {
-            // The proxy must not refer `SHOW WARNINGS` to the replica that crashed.
-            let warnings = session.run_within("SHOW WARNINGS", TIMEOUT).await;
-            warnings.expect("the session did not survive the server crash");
-        }
-        assert_eq!(
-            session
-                .value("SELECT MAX(v) FROM t")
-                .await
-                .expect("failed to run the query"),
-            "900"
         );
     }
     cluster.stop();

@@ -23,13 +23,14 @@ use crate::files::replace::{
 };
 use crate::host::marker::DatadirMarker;
 use crate::host::{
-    BinlogFiles, CloneTempDir, DatadirOrProcessError, DatadirStateFile, Host, ProcessActivity,
-    SOCKET_PATH_BYTES_MAX, Signal,
+    BinlogFiles, CloneTempDir, DatadirOrProcessError, DatadirStateFile, ExitCause, Host,
+    ProcessActivity, SOCKET_PATH_BYTES_MAX, Signal,
 };
 use crate::install::installation::MysqlInstallation;
 use crate::install::seed::TemplateDatadir;
 use crate::install::version::Version;
 use crate::run::exec_server;
+use crate::run::exit_cause::read_exit_cause;
 use crate::run::server_process::{self, ServerProcess};
 use crate::run::time_zone;
 use crate::settings::{MysqldSettings, SERVER_PID_FILE};
@@ -377,6 +378,7 @@ impl Host for LocalMysqldManager {
     }
 
     fn signal(&self, process: &ServerProcess, signal: Signal) -> Result<(), DatadirOrProcessError> {
+        process.before_signal();
         let signalled = match &self.options.service_manager {
             Some(service_manager) => self.signal_via_manager(service_manager, process, signal),
             None => process.signal(signal),
@@ -393,6 +395,11 @@ impl Host for LocalMysqldManager {
 
     async fn wait_for_exit(&self, process: &ServerProcess) {
         process.wait_for_exit().await;
+    }
+
+    async fn exit_cause(&self, process: &ServerProcess) -> ExitCause {
+        let (log_file, was_killed) = (self.options.log_file.clone(), process.was_killed_by_other());
+        run_blocking(move || read_exit_cause(&log_file, was_killed)).await
     }
 
     fn start_error(&self) -> Option<String> {

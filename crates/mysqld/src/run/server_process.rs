@@ -5,8 +5,11 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
+use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
-use std::process::Child;
+use std::process::{Child, ExitStatus};
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use rustix::process::{Pid, PidfdFlags, pidfd_open, pidfd_send_signal};
@@ -32,6 +35,10 @@ pub struct ServerProcess {
     pidfd: AsyncFd<OwnedFd>,
     /// The child handle with which we reap the process, if we started it.
     child: Mutex<Option<Child>>,
+    /// Known only for a child.
+    exit_status: OnceLock<ExitStatus>,
+    /// Whether we have signalled the process before it began to exit.
+    was_signalled: AtomicBool,
 }
 
 impl ServerProcess {
@@ -47,6 +54,8 @@ impl ServerProcess {
             pid,
             pidfd: poll_for_reading(pidfd)?,
             child: Mutex::new(child),
+            exit_status: OnceLock::new(),
+            was_signalled: AtomicBool::new(false),
         })
     }
 
@@ -67,6 +76,28 @@ impl ServerProcess {
             Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),
             Err(error) => Err(error.into()),
         }
+    }
+
+    /// Records that we are about to signal the process. A dying process closes its sockets before it has exited, so
+    /// our signal may only be the reaction to another one.
+    pub(crate) fn before_signal(&self) {
+        const PF_EXITING: u32 = 4;
+        let stat = std::fs::read_to_string(proc_dir(self.pid).join("stat")).unwrap_or_default();
+        // The fields after the command name start with the third, and the ninth has the flags.
+        let flags = stat
+            .rsplit_once(") ")
+            .and_then(|(_, fields)| fields.split(' ').nth(6));
+        let flags = flags.and_then(|flags| flags.parse::<u32>().ok());
+        if flags.is_none_or(|flags| flags & PF_EXITING == 0) && !self.has_exited() {
+            self.was_signalled.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns whether the process is a child that has exited through another process's SIGKILL.
+    pub(crate) fn was_killed_by_other(&self) -> bool {
+        let signal = self.exit_status.get().and_then(ExitStatus::signal);
+        signal == Some(rustix::process::Signal::KILL.as_raw())
+            && !self.was_signalled.load(Ordering::Relaxed)
     }
 
     /// Waits until all threads of the process have exited, and reaps it if it is our child.
@@ -95,10 +126,12 @@ impl ServerProcess {
     }
 
     fn reap(&self) {
-        let child = self.child.lock().take();
-        if let Some(mut child) = child {
+        // The lock makes a concurrent caller wait for the exit status.
+        let mut child = self.child.lock();
+        if let Some(mut child) = child.take() {
             // The process has exited, so `wait` does not block.
             if let Ok(status) = child.wait() {
+                self.exit_status.get_or_init(|| status);
                 tracing::info!(pid = self.pid(), %status, "mysqld process terminated");
             }
         }
@@ -200,6 +233,21 @@ mod tests {
     use std::process::{Command, Stdio};
 
     use super::*;
+
+    #[tokio::test]
+    async fn own_signal_does_not_count_as_a_kill_from_outside() {
+        for is_own in [true, false] {
+            let child = Command::new("sleep").arg("60").spawn().unwrap();
+            let process = ServerProcess::from_child(child).unwrap();
+            if is_own {
+                process.before_signal();
+            }
+            process.signal(Signal::Kill).unwrap();
+            process.wait_for_exit().await;
+            process.before_signal();
+            assert_eq!(process.was_killed_by_other(), !is_own);
+        }
+    }
 
     #[tokio::test]
     async fn finds_server_by_any_path_to_datadir() {

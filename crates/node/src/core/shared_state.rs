@@ -20,7 +20,7 @@ pub(crate) mod warnings;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorate_mysqld::{ServerStalledError, SettingsHistory, SharedSettings};
+use quorate_mysqld::{ExitCause, ServerStalledError, SettingsHistory, SharedSettings};
 use quorate_role::{MysqldLifecycleState, ReplicationRoleStateMachine};
 use quorate_types::{GtidSet, LogRetention, RaftLogStats, Role, ServiceHealth, Uuid};
 use tokio::sync::watch;
@@ -79,6 +79,8 @@ pub(crate) struct NodeStatusChannels {
     pub(super) health: watch::Sender<ServerHealth>,
     /// Whether the watchdog has seen no sign of life from mysqld for a while.
     pub(crate) unresponsive: watch::Sender<bool>,
+    /// When and why mysqld has last exited.
+    pub(crate) last_exit: watch::Sender<Option<(tokio::time::Instant, ExitCause)>>,
     /// The reason why mysqld refuses or blocks the logins of all clients.
     pub(crate) refused_logins: watch::Sender<Option<String>>,
     /// The status message, if a lock has blocked the primary's commits for a long time.
@@ -135,6 +137,7 @@ impl NodeStatusChannels {
             control: watch::Sender::new(control),
             health: watch::Sender::default(),
             unresponsive: watch::Sender::default(),
+            last_exit: watch::Sender::default(),
             refused_logins: watch::Sender::default(),
             commit_lock: watch::Sender::default(),
             warnings: RaisedWarnings::default(),

@@ -21,8 +21,9 @@ use quorate_wire::v1::proxies_server::Proxies;
 use quorate_wire::v1::{
     CancelledReply, CancelledRequest, CheckSizeReply, CheckSizeRequest, CommitsReply,
     CommitsRequest, EffectsReply, EffectsRequest, HasSnapshotReply, HasSnapshotRequest,
-    LocalNamesReply, LocalNamesRequest, Nothing, ProxyAccountReply, ProxyAccountRequest,
-    ProxyHoldReply, ProxyUpdate, ProxyView, ShownReply, ShownRequest, commits_reply, effects_reply,
+    LastExitReply, LastExitRequest, LocalNamesReply, LocalNamesRequest, Nothing, ProxyAccountReply,
+    ProxyAccountRequest, ProxyHoldReply, ProxyUpdate, ProxyView, ShownReply, ShownRequest,
+    commits_reply, effects_reply,
 };
 use ring::digest;
 use tokio::sync::{Semaphore, watch};
@@ -224,6 +225,11 @@ impl Proxies for ProxiesService {
         let lookup = async { Some(local.await.ok()?.into_inner()) };
         self.respond(&request, "no such demotion is known", lookup)
             .await
+    }
+
+    async fn last_exit(&self, request: Request<LastExitRequest>) -> RpcResult<LastExitReply> {
+        let lookup = async { Some(self.handlers.interruptions.local_exit().await) };
+        self.respond(&request, "the node is busy", lookup).await
     }
 
     async fn commits(&self, request: Request<CommitsRequest>) -> RpcResult<CommitsReply> {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_types::{Epoch, NodeId};
+use quorate_wire::v1::LastExitReply;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
@@ -33,6 +34,9 @@ pub(crate) struct SharedSessionMigrationState {
     pub(crate) first_logins: AuthCacheWarmupLimiter,
     /// The last epoch whose primary was asked for its cancelled statements, and the reply. Locked during the request.
     pub(crate) demotion: tokio::sync::Mutex<Option<(Epoch, CancelledStatements)>>,
+    /// The last node that was asked why its server has exited, the time of the reply, and the reply. Locked during the
+    /// request.
+    pub(crate) last_exit: tokio::sync::Mutex<Option<(NodeId, Instant, Option<LastExitReply>)>>,
     node: NodeId,
     pub(super) last_id: AtomicU32,
 }
@@ -47,6 +51,7 @@ impl SharedSessionMigrationState {
             idle_migration_permits: Semaphore::new(MAX_IDLE_MIGRATIONS),
             first_logins: AuthCacheWarmupLimiter::default(),
             demotion: tokio::sync::Mutex::default(),
+            last_exit: tokio::sync::Mutex::default(),
             node,
             last_id: AtomicU32::new(0),
         }

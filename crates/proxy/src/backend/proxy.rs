@@ -12,7 +12,6 @@ use quorate_net::{BoxIo, ClusterTls};
 use quorate_types::{Epoch, NodeId, Secret};
 use quorate_wire::v1::HoldRequest;
 use tokio::sync::watch;
-use tokio::time::Instant;
 use zeroize::Zeroizing;
 
 use crate::backend::BackendPrimaryOrReplica;
@@ -279,7 +278,7 @@ impl Proxy {
         loop {
             let route = {
                 let view = view.borrow_and_update();
-                self.server_losses.lock().on_view(&view, Instant::now());
+                self.server_losses.lock().on_view(&view);
                 RoutingState {
                     is_primary_silent: self.parts.role.is_primary_silent(),
                     ..RoutingState::from_view(&view, self.parts.settings.max_lag_transactions)

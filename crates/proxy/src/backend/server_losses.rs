@@ -1,41 +1,35 @@
-//! Remembers the recent unplanned losses of servers, as the cluster view shows them.
+//! Remembers the servers that were lost without a plan and are not healthy again yet, as the cluster view shows them.
 
-use std::collections::{BTreeSet, VecDeque};
-use std::time::Duration;
+use std::collections::BTreeSet;
 
 use quorate_types::{ClusterView, NodeId, Role};
-use tokio::time::Instant;
-
-/// Two losses within this time may have the same cause, such as a statement.
-const RELATED_LOSS_WINDOW: Duration = Duration::from_secs(600);
 
 #[derive(Debug, Default)]
 pub(crate) struct ServerLosses {
     /// The nodes whose servers run, and are not being shut down.
     running: BTreeSet<NodeId>,
-    /// The last two losses, newest first.
-    recent: VecDeque<(NodeId, Instant)>,
+    lost: BTreeSet<NodeId>,
 }
 
 impl ServerLosses {
-    pub(crate) fn on_view(&mut self, view: &ClusterView, now: Instant) {
+    pub(crate) fn on_view(&mut self, view: &ClusterView) {
+        // A member that was removed never becomes healthy.
+        self.lost
+            .retain(|id| view.nodes.get(id).is_some_and(|node| !node.healthy));
         for (id, node) in &view.nodes {
             if node.is_stopping || matches!(node.role, Role::Witness | Role::Cloning) {
                 self.running.remove(id);
             } else if !matches!(node.role, Role::Down | Role::Repairing) {
                 self.running.insert(*id);
             } else if self.running.remove(id) {
-                self.recent.truncate(1);
-                self.recent.push_front((*id, now));
+                self.lost.insert(*id);
             }
         }
     }
 
-    /// Returns whether there was no recent loss besides that of a node after its last message.
-    pub(crate) fn is_only_loss(&self, node: NodeId, heard_at: Instant) -> bool {
-        self.recent.iter().all(|(lost, at)| {
-            *lost == node && *at > heard_at || *at + RELATED_LOSS_WINDOW < heard_at
-        })
+    /// Returns whether no other server is lost, which might have the same cause.
+    pub(crate) fn is_only_loss(&self, node: NodeId) -> bool {
+        self.lost.iter().all(|lost| *lost == node)
     }
 }
 
@@ -44,31 +38,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_recent_unplanned_losses_count() {
-        let (start, mut view) = (Instant::now(), ClusterView::default());
-        let at = |seconds| start + Duration::from_secs(seconds);
-        let mut losses = ServerLosses::default();
-        // Each change of a node is followed by the question about node 1, last heard 2 s earlier.
-        for (now_s, id, role, is_stopping, expected) in [
-            (10, 2, Role::Down, false, true),
-            (11, 2, Role::Replica, false, true),
-            (12, 2, Role::Replica, true, true),
-            (13, 2, Role::Down, false, true),
-            (14, 1, Role::Primary, false, true),
-            (20, 1, Role::Down, false, true),
-            (30, 1, Role::Replica, false, false),
-            (40, 1, Role::Down, false, false),
-            (700, 2, Role::Primary, false, true),
-            (701, 2, Role::Repairing, false, false),
-        ] {
+    fn unplanned_loss_counts_until_the_server_is_healthy() {
+        let (mut losses, mut view) = (ServerLosses::default(), ClusterView::default());
+        // Each change of a node is followed by the question about node 1.
+        for (step, (id, role, healthy, is_stopping, expected)) in [
+            (2, Role::Down, false, false, true),
+            (2, Role::Replica, true, false, true),
+            (2, Role::Replica, true, true, true),
+            (2, Role::Down, false, false, true),
+            (1, Role::Primary, true, false, true),
+            (1, Role::Down, false, false, true),
+            (2, Role::Primary, true, false, true),
+            (2, Role::Repairing, false, false, false),
+            (2, Role::Cloning, false, false, false),
+            (2, Role::Replica, false, false, false),
+            (2, Role::Replica, true, false, true),
+            (2, Role::Down, false, false, false),
+        ]
+        .into_iter()
+        .enumerate()
+        {
             let node = view.nodes.entry(NodeId(id)).or_default();
-            (node.role, node.is_stopping) = (role, is_stopping);
-            losses.on_view(&view, at(now_s));
-            assert_eq!(
-                losses.is_only_loss(NodeId(1), at(now_s - 2)),
-                expected,
-                "at {now_s} s"
-            );
+            (node.role, node.healthy, node.is_stopping) = (role, healthy, is_stopping);
+            losses.on_view(&view);
+            assert_eq!(losses.is_only_loss(NodeId(1)), expected, "step {step}");
         }
+        view.nodes.remove(&NodeId(2));
+        losses.on_view(&view);
+        assert!(losses.is_only_loss(NodeId(1)));
     }
 }

@@ -5,38 +5,116 @@
 
 use std::time::Duration;
 
-use quorate_net::BoxIo;
-use quorate_types::NodeId;
-use tokio::io::AsyncReadExt;
-use tokio::time::{Instant, sleep_until};
+use quorate_types::{ClusterView, NodeId, Role};
+use quorate_wire::v1::LastExitReply;
+use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::backend::proxy::Proxy;
 
 /// The time without a status report after which a node is silent. It has then missed two.
 const SILENCE: Duration = Duration::from_millis(700);
-/// A statement that had run for this long at its node's last message may have exhausted the machine.
+/// How long after the loss of a server a report may arrive that its node had sent before.
+const LATE_REPORT: Duration = Duration::from_millis(100);
+/// A statement that had run for this long at its server's last sign of life may have exhausted the machine.
 const HARMLESS_RUN_TIME: Duration = Duration::from_secs(1);
+/// How long a node may take to report why its server has exited.
+const EXIT_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+/// A retry may crash one more server, and another one must remain.
+const HEALTHY_SERVERS_MIN: usize = 2;
 
-/// Returns whether the server outlived the statement that was sent on `connection`, or its whole
-/// machine fell silent before the statement could do harm. A crash of mysqld is neither, because
-/// its node then closes the connection.
-///
-/// Call this as soon as the server is lost. The connection cannot be used afterwards.
-pub(super) async fn is_statement_harmless(
-    proxy: &Proxy,
+/// The way in which a server was lost.
+#[derive(Debug)]
+enum LossKind {
+    /// The server still responds, or is being shut down on request.
+    Survived,
+    /// The server's node fell silent too.
+    Machine,
+    /// mysqld alone has exited.
+    Process(LastExitReply),
+    Unknown,
+}
+
+#[derive(Debug)]
+pub(super) struct ServerLoss {
     node: NodeId,
-    connection: &mut BoxIo,
-    sent_at: Instant,
-) -> bool {
-    tokio::select! {
-        biased;
-        true = proxy.parts.accounts.server_survived(node) => true,
-        Some(heard_at) = silent_since(proxy, node, connection) => {
-            heard_at < sent_at + HARMLESS_RUN_TIME
-                && proxy.server_losses.lock().is_only_loss(node, heard_at)
+    kind: LossKind,
+    /// The server's last sign of life.
+    heard_at: Instant,
+}
+
+impl ServerLoss {
+    /// Call this as soon as the server is lost, because one that has been restarted looks as if it had survived.
+    pub(super) async fn examine(proxy: &Proxy, node: NodeId) -> Self {
+        let lost_at = Instant::now();
+        let reported = async {
+            match proxy.parts.accounts.server_survived(node).await {
+                true => Some(LossKind::Survived),
+                false => last_exit(proxy, node, lost_at).await.map(LossKind::Process),
+            }
+        };
+        let silent = async {
+            let silence = timeout(SILENCE + LATE_REPORT, wait_for_silence(proxy, node));
+            silence.await.ok()?;
+            proxy.parts.peer_contacts.last_contact(node).status_report
+        };
+        let (kind, heard_at) = tokio::select! {
+            biased;
+            Some(kind) = reported => (kind, lost_at),
+            Some(heard_at) = silent => (LossKind::Machine, heard_at),
+            else => (LossKind::Unknown, lost_at),
+        };
+        Self {
+            node,
+            kind,
+            heard_at,
         }
-        else => false,
     }
+
+    /// Returns whether the statement that was sent on a connection of the lost server may go to another server now.
+    pub(super) fn allows_retry(&self, proxy: &Proxy, connection_id: u32, sent_at: Instant) -> bool {
+        let is_bystander = match &self.kind {
+            LossKind::Survived => return true,
+            LossKind::Unknown => false,
+            LossKind::Machine => true,
+            LossKind::Process(exit) => {
+                let crashed = &exit.crashed_connections;
+                (exit.was_killed || !crashed.is_empty() && !crashed.contains(&connection_id))
+                    && other_healthy_servers(&proxy.parts.role.view().borrow(), self.node)
+                        >= HEALTHY_SERVERS_MIN
+            }
+        };
+        is_bystander
+            && self.heard_at <= sent_at + HARMLESS_RUN_TIME
+            && proxy.server_losses.lock().is_only_loss(self.node)
+    }
+}
+
+/// A new primary counts although its last report may still be that of its promotion.
+fn other_healthy_servers(view: &ClusterView, lost: NodeId) -> usize {
+    let others = view.nodes.iter().filter(|(id, _)| **id != lost);
+    others
+        .filter(|(id, node)| {
+            view.primary == Some(**id) || node.healthy && node.role != Role::Witness
+        })
+        .count()
+}
+
+/// Asks a node why its server has exited. The sessions that have lost the server share one request.
+async fn last_exit(proxy: &Proxy, node: NodeId, lost_at: Instant) -> Option<LastExitReply> {
+    let mut last = proxy.migration.last_exit.lock().await;
+    if let Some((_, _, reply)) = last
+        .as_ref()
+        .filter(|(asked, at, _)| *asked == node && *at >= lost_at)
+    {
+        return reply.clone();
+    }
+    let reply = timeout(
+        EXIT_REPORT_TIMEOUT,
+        proxy.parts.interruptions.last_exit(node),
+    );
+    let reply = reply.await.ok().flatten();
+    *last = Some((node, Instant::now(), reply.clone()));
+    reply
 }
 
 /// Resolves once a node has stopped sending status reports.
@@ -51,49 +129,67 @@ pub(super) async fn wait_for_silence(proxy: &Proxy, node: NodeId) {
     }
 }
 
-/// Returns the time of a node's last report, unless it sends another one, or sends anything on the
-/// connection, or closes it.
-async fn silent_since(proxy: &Proxy, node: NodeId, connection: &mut BoxIo) -> Option<Instant> {
-    let last_report = || proxy.parts.peer_contacts.last_contact(node).status_report;
-    let heard_at = last_report()?;
-    tokio::select! {
-        biased;
-        _ = connection.read_u8() => None,
-        () = sleep_until(heard_at + SILENCE) => last_report().filter(|last| *last == heard_at),
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
-    use crate::backend::proxy::{ProxyDependencies, ProxySettings};
-    use crate::testing::{FakePeerContacts, TestCluster, proxy_parts};
+    use crate::backend::proxy::ProxySettings;
+    use crate::testing::TestCluster;
 
     #[tokio::test(start_paused = true)]
-    async fn only_a_young_statement_on_a_silent_machine_is_harmless() {
-        let cluster = TestCluster::start(1, ProxySettings::default()).await;
-        let contacts = Arc::new(FakePeerContacts::default());
-        let (proxy, _handle) = Proxy::new(ProxyDependencies {
-            peer_contacts: contacts.clone(),
-            ..proxy_parts(&cluster.net, &cluster.node(1).role, NodeId(1))
-        });
-        for (run_ms, is_silent, is_open, expected) in [
-            (900, true, true, true),
-            (1100, true, true, false),
-            (0, true, false, false),
-            (0, false, true, false),
+    async fn only_a_young_bystander_is_retried_after_an_unplanned_loss() {
+        const OWN_ID: u32 = 7;
+        let exit = |was_killed, crashed: &[u32]| {
+            LossKind::Process(LastExitReply {
+                was_killed,
+                crashed_connections: crashed.to_vec(),
+            })
+        };
+        for (kind, run_ms, other_servers, has_other_loss, expected) in [
+            (LossKind::Survived, 5000, 1, true, true),
+            (LossKind::Unknown, 0, 2, false, false),
+            (LossKind::Machine, 900, 1, false, true),
+            (LossKind::Machine, 1100, 2, false, false),
+            (LossKind::Machine, 0, 2, true, false),
+            (exit(true, &[]), 900, 2, false, true),
+            (exit(true, &[]), 1100, 2, false, false),
+            (exit(true, &[]), 0, 1, false, false),
+            (exit(true, &[]), 0, 2, true, false),
+            (exit(false, &[]), 0, 2, false, false),
+            (exit(false, &[8]), 0, 2, false, true),
+            (exit(false, &[8, OWN_ID]), 0, 2, false, false),
         ] {
-            let (sent_at, (near, far)) = (Instant::now(), tokio::io::duplex(1));
-            let (mut connection, _far) = (BoxIo::new(near), is_open.then_some(far));
-            tokio::time::sleep(Duration::from_millis(run_ms)).await;
-            *contacts.lost_at.lock() = is_silent.then(Instant::now);
-            let is_harmless = is_statement_harmless(&proxy, NodeId(2), &mut connection, sent_at);
+            let cluster = TestCluster::start(5, ProxySettings::default()).await;
+            (2..2 + other_servers).for_each(|id| cluster.make_replica(id, 0, 0));
+            cluster.make_replica(5, 0, 0);
+            let proxy = &cluster.node(1).proxy;
+            let observe = || {
+                proxy
+                    .server_losses
+                    .lock()
+                    .on_view(&proxy.parts.role.view().borrow())
+            };
+            observe();
+            cluster.change_view(|view| {
+                let node = view.nodes.entry(NodeId(5)).or_default();
+                node.role = if has_other_loss {
+                    Role::Down
+                } else {
+                    Role::Witness
+                };
+                node.healthy = !has_other_loss;
+            });
+            observe();
+            let (node, sent_at) = (NodeId(1), Instant::now());
+            let heard_at = sent_at + Duration::from_millis(run_ms);
+            let loss = ServerLoss {
+                node,
+                kind,
+                heard_at,
+            };
+            let is_retried = loss.allows_retry(proxy, OWN_ID, sent_at);
             assert_eq!(
-                is_harmless.await,
-                expected,
-                "{run_ms} {is_silent} {is_open}"
+                is_retried, expected,
+                "{loss:?} {other_servers} {has_other_loss}"
             );
         }
     }

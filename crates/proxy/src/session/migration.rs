@@ -15,12 +15,12 @@ mod testing;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::join;
+use futures_util::future::{OptionFuture, join};
 use quorate_types::LogIndex;
 use tokio::sync::SemaphorePermit;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::crash_check::is_statement_harmless;
+use super::crash_check::ServerLoss;
 use super::error::{CloseReason, LoginFailure, MigrationError};
 use super::refusal::send_ok;
 use super::relay::SessionRelay;
@@ -145,14 +145,10 @@ impl<'a> Migration<'a> {
             };
             Ok::<_, MigrationError>((server, accepted))
         };
-        // Ask at once, because a server that has been restarted looks as if it had survived.
         let is_retryable = needs_log && retry::retryable_command(state).is_some();
-        let (io, sent_at) = (&mut relay.server.io, relay.tracker.sent_at);
-        let may_retry = async {
-            is_retryable
-                && (retry::cannot_crash_server(state)
-                    || is_statement_harmless(self.proxy, lost.node(), io, sent_at).await)
-        };
+        let may_be_cause = is_retryable && !retry::cannot_crash_server(state);
+        let loss =
+            OptionFuture::from(may_be_cause.then(|| ServerLoss::examine(self.proxy, lost.node())));
         let expects_command = pending.is_none() && relay.tracker.framing.is_between_commands();
         let (client, waiting) = (&mut relay.client, &mut relay.waiting);
         let client_closed = async {
@@ -161,10 +157,10 @@ impl<'a> Migration<'a> {
             }
             client.wait_for_close().await
         };
-        let (migrated, may_retry) = tokio::select! {
+        let (migrated, loss) = tokio::select! {
             biased;
             reason = client_closed => return Err(reason),
-            both = join(migration, may_retry) => both,
+            both = join(migration, loss) => both,
         };
         let (server, accepted) = migrated?;
         let writer = relay.server.ticketed();
@@ -180,6 +176,9 @@ impl<'a> Migration<'a> {
                 if accepted.is_some() {
                     wait_for_cancellation(relay, lost, connection).await?;
                 }
+                let sent_at = relay.tracker.sent_at;
+                let may_retry =
+                    loss.is_none_or(|loss| loss.allows_retry(self.proxy, connection, sent_at));
                 if let Some(packet) =
                     respond_from_log(relay, sequence, accepted, may_retry, writer).await?
                 {

@@ -106,7 +106,8 @@ pub(super) async fn report_rollback(
     let stands_alone = !state.expects_open_transaction()
         && !state.status.is_transaction_lost()
         && role != TransactionRole::Commit;
-    let retry = match stands_alone || state.is_pdo_commit() {
+    // A statement that has lost two servers may be the cause.
+    let retry = match stands_alone && !state.command.is_retry() || state.is_pdo_commit() {
         true => AutomaticRetry::Harmless,
         false => AutomaticRetry::Harmful,
     };

@@ -28,12 +28,12 @@ pub(super) const SESSION_ID_ATTRIBUTE: &str = "_quorate_session";
 
 /// Ends an exchange when its server stops serving. A frozen machine neither responds nor closes the
 /// connection, and its kernel may even keep acknowledging packets.
-struct ServerLoss {
+struct LossWatch {
     route: Option<watch::Receiver<RoutingState>>,
     served_by: BackendPrimaryOrReplica,
 }
 
-impl ServerLoss {
+impl LossWatch {
     /// Returns `None` if the exchange was dropped.
     async fn interrupt<T>(self, exchange: impl Future<Output = T>) -> Option<T> {
         let lost = async {
@@ -121,14 +121,14 @@ impl BackendSession {
         })
     }
 
-    fn loss(&self) -> ServerLoss {
-        ServerLoss {
+    fn loss(&self) -> LossWatch {
+        LossWatch {
             route: self.route.clone(),
             served_by: self.served_by,
         }
     }
 
-    /// Takes the result of [`ServerLoss::interrupt`].
+    /// Takes the result of [`LossWatch::interrupt`].
     fn finish<T>(&mut self, result: Option<Result<T>>) -> Result<T> {
         result.unwrap_or_else(|| {
             self.abandon();

@@ -7169,6 +7169,18 @@ pub struct CancelledReply {
     pub connections: ::prost::alloc::vec::Vec<u32>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LastExitRequest {}
+/// The cause is unknown if no field is set.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LastExitReply {
+    /// Whether another process than the node has sent SIGKILL.
+    #[prost(bool, tag = "1")]
+    pub was_killed: bool,
+    /// The IDs of the connections that the server's crash report names.
+    #[prost(uint32, repeated, tag = "2")]
+    pub crashed_connections: ::prost::alloc::vec::Vec<u32>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportKillRequest {
     /// The ID that a port has assigned to the session.
     #[prost(uint32, tag = "1")]
@@ -7298,6 +7310,28 @@ pub mod interruptions_client {
                 .insert(GrpcMethod::new("quorate.v1.Interruptions", "Cancelled"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns why this node's server has exited, if it did so in the last seconds or is about to.
+        pub async fn last_exit(
+            &mut self,
+            request: impl tonic::IntoRequest<super::LastExitRequest>,
+        ) -> std::result::Result<tonic::Response<super::LastExitReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.v1.Interruptions/LastExit",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.v1.Interruptions", "LastExit"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Cancels a command of a session on this node's ports, after mysqld has accepted a KILL
         /// of it from another node's ports.
         pub async fn report_kill(
@@ -7345,6 +7379,11 @@ pub mod interruptions_server {
             &self,
             request: tonic::Request<super::CancelledRequest>,
         ) -> std::result::Result<tonic::Response<super::CancelledReply>, tonic::Status>;
+        /// Returns why this node's server has exited, if it did so in the last seconds or is about to.
+        async fn last_exit(
+            &self,
+            request: tonic::Request<super::LastExitRequest>,
+        ) -> std::result::Result<tonic::Response<super::LastExitReply>, tonic::Status>;
         /// Cancels a command of a session on this node's ports, after mysqld has accepted a KILL
         /// of it from another node's ports.
         async fn report_kill(
@@ -7461,6 +7500,51 @@ pub mod interruptions_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CancelledSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.v1.Interruptions/LastExit" => {
+                    #[allow(non_camel_case_types)]
+                    struct LastExitSvc<T: Interruptions>(pub Arc<T>);
+                    impl<
+                        T: Interruptions,
+                    > tonic::server::UnaryService<super::LastExitRequest>
+                    for LastExitSvc<T> {
+                        type Response = super::LastExitReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::LastExitRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Interruptions>::last_exit(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = LastExitSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -8450,7 +8534,7 @@ pub struct EffectsReply {
 }
 /// Nested message and enum types in `EffectsReply`.
 pub mod effects_reply {
-    /// An integer of the first inserted row, which may be its insert id.
+    /// An integer of the first inserted or updated row, which may be its insert id.
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct Integer {
         #[prost(uint32, tag = "1")]
@@ -8665,7 +8749,7 @@ pub mod proxies_client {
                 .insert(GrpcMethod::new("quorate.v1.Proxies", "ServerSurvived"));
             self.inner.unary(req, path, codec).await
         }
-        /// The method of `Interruptions`.
+        /// The next two methods are those of `Interruptions`.
         pub async fn cancelled(
             &mut self,
             request: impl tonic::IntoRequest<super::CancelledRequest>,
@@ -8685,6 +8769,27 @@ pub mod proxies_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.v1.Proxies", "Cancelled"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn last_exit(
+            &mut self,
+            request: impl tonic::IntoRequest<super::LastExitRequest>,
+        ) -> std::result::Result<tonic::Response<super::LastExitReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.v1.Proxies/LastExit",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.v1.Proxies", "LastExit"));
             self.inner.unary(req, path, codec).await
         }
         /// Lists the accepted transactions of a connection, once its epoch has ended.
@@ -8881,11 +8986,15 @@ pub mod proxies_server {
             &self,
             request: tonic::Request<super::Nothing>,
         ) -> std::result::Result<tonic::Response<super::Nothing>, tonic::Status>;
-        /// The method of `Interruptions`.
+        /// The next two methods are those of `Interruptions`.
         async fn cancelled(
             &self,
             request: tonic::Request<super::CancelledRequest>,
         ) -> std::result::Result<tonic::Response<super::CancelledReply>, tonic::Status>;
+        async fn last_exit(
+            &self,
+            request: tonic::Request<super::LastExitRequest>,
+        ) -> std::result::Result<tonic::Response<super::LastExitReply>, tonic::Status>;
         /// Lists the accepted transactions of a connection, once its epoch has ended.
         async fn commits(
             &self,
@@ -9165,6 +9274,49 @@ pub mod proxies_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = CancelledSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.v1.Proxies/LastExit" => {
+                    #[allow(non_camel_case_types)]
+                    struct LastExitSvc<T: Proxies>(pub Arc<T>);
+                    impl<T: Proxies> tonic::server::UnaryService<super::LastExitRequest>
+                    for LastExitSvc<T> {
+                        type Response = super::LastExitReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::LastExitRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Proxies>::last_exit(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = LastExitSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

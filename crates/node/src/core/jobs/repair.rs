@@ -264,7 +264,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         Ok(())
     }
 
-    /// Notifies role control when the current mysqld process exits unexpectedly.
+    /// Notifies role control when the current mysqld process exits unexpectedly, and publishes the cause of any exit.
     pub(super) fn watch_exit(&self, state: &MysqldProcessAndSessions<N, H>) {
         let Some(process) = state.process() else {
             return;
@@ -272,6 +272,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         let (host, running) = (state.host.clone(), state.running.clone());
         // Do not capture the context, because this task may outlive the node.
         let inputs = self.context.control_inputs().clone();
+        let last_exit = self.context.shared.last_exit.clone();
         tokio::spawn(async move {
             host.wait_for_exit(&process).await;
             let is_unexpected = running
@@ -285,6 +286,8 @@ impl<N: Net, H: Host> JobRunner<N, H> {
                     .send(RoleInput::Server(MysqldHealthEvent::Exited))
                     .await;
             }
+            let cause = host.exit_cause(&process).await;
+            last_exit.send_replace(Some((tokio::time::Instant::now(), cause)));
         });
     }
 }

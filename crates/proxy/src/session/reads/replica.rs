@@ -18,7 +18,7 @@ use crate::packets::frames::HEADER_BYTES;
 use crate::packets::protocol::COM_RESET_CONNECTION;
 use crate::packets::protocol_tracker::PacketObserver;
 use crate::packets::response::{ExpectedPacket, error_code};
-use crate::session::crash_check::is_statement_harmless;
+use crate::session::crash_check::ServerLoss;
 use crate::session::error::{CloseReason, ReplicaReadError};
 use crate::session::fingerprint::SettingsFingerprint;
 use crate::session::relay::SessionRelay;
@@ -229,11 +229,13 @@ impl ReplicaSession {
             let offset = buffered.len();
             let read = self.read_response(proxy, &mut buffered);
             if keepalive.during(proxy, &mut relay.server, read).await == 0 {
-                let check = is_statement_harmless(proxy, node, &mut self.server.io, sent_at);
-                return Ok(match check.await {
-                    true => ReplicaReadOutcome::Unavailable,
-                    false => ReplicaReadOutcome::Crashed,
-                });
+                let loss = ServerLoss::examine(proxy, node).await;
+                return Ok(
+                    match loss.allows_retry(proxy, self.server.connection_id, sent_at) {
+                        true => ReplicaReadOutcome::Unavailable,
+                        false => ReplicaReadOutcome::Crashed,
+                    },
+                );
             }
             framing.observe_server_bytes(&buffered[offset..], &mut probe);
             if probe.has_failed {

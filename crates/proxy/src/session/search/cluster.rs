@@ -11,6 +11,7 @@ use quorate_binlog::{TableAffectedRows, TransactionChangeSummary};
 use quorate_types::{
     ClusterView, Epoch, Gtid, LeaderId, LogId, LogIndex, NodeId, NodeView, Role, Secret, Term, Uuid,
 };
+use quorate_wire::v1::LastExitReply;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -29,14 +30,16 @@ pub(super) const SERVERS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 pub(super) enum Loss {
     /// The gate closes the connections, and mysqld keeps running.
     Switchover,
-    /// mysqld exits, and its node closes the connections.
+    /// mysqld exits for an unknown reason, and its node closes the connections.
     Crash,
+    /// The same after a SIGKILL from outside.
+    Kill,
     /// The machine stops responding, and closes nothing.
     Silence,
 }
 
 impl Loss {
-    pub(super) const ALL: [Self; 3] = [Self::Switchover, Self::Crash, Self::Silence];
+    pub(super) const ALL: [Self; 4] = [Self::Switchover, Self::Crash, Self::Kill, Self::Silence];
 }
 
 /// The loss of a primary at one of its [points](Cluster::point).
@@ -116,7 +119,7 @@ impl Cluster {
             (view.primary, view.epoch) = (Some(primary), Some(epoch_of(primary)));
             for id in SERVERS {
                 let role = match self.loss_of(id) {
-                    Some(Loss::Crash | Loss::Silence) => Role::Down,
+                    Some(Loss::Crash | Loss::Kill | Loss::Silence) => Role::Down,
                     _ if id == primary => Role::Primary,
                     _ => Role::Replica,
                 };
@@ -242,8 +245,16 @@ impl Interruptions for Cluster {
         match self.loss_of(node) {
             Some(Loss::Silence) => pending().boxed(),
             Some(Loss::Switchover) => ready(Some(Arc::new(cancelled.unwrap_or_default()))).boxed(),
-            Some(Loss::Crash) | None => ready(None).boxed(),
+            Some(Loss::Crash | Loss::Kill) | None => ready(None).boxed(),
         }
+    }
+
+    fn last_exit(&self, node: NodeId) -> BoxFuture<'_, Option<LastExitReply>> {
+        let reply = LastExitReply {
+            was_killed: self.loss_of(node) == Some(Loss::Kill),
+            ..LastExitReply::default()
+        };
+        ready((!self.is_down(node)).then_some(reply)).boxed()
     }
 }
 
@@ -261,7 +272,7 @@ impl AccountVerifier for Cluster {
     fn server_survived(&self, node: NodeId) -> BoxFuture<'_, bool> {
         match self.loss_of(node) {
             Some(Loss::Silence) => sleep(Duration::from_secs(2)).map(|()| false).boxed(),
-            loss => ready(loss != Some(Loss::Crash)).boxed(),
+            loss => ready(!matches!(loss, Some(Loss::Crash | Loss::Kill))).boxed(),
         }
     }
 }

@@ -149,7 +149,7 @@ impl Session {
         require(is_true, "the response is not that of a plain server")
     }
 
-    fn on_rolled_back(&mut self, command: Command, is_planned: bool, text: &str) -> Verdict {
+    fn on_rolled_back(&mut self, command: Command, is_bystander: bool, text: &str) -> Verdict {
         use Command::{AutocommitOff, Begin, Commit, Ping, Rollback};
         require(
             !matches!(command, Ping | Rollback),
@@ -166,8 +166,8 @@ impl Session {
         );
         let is_first = !(self.has_results || self.has_begun && command == Begin);
         require(
-            !(is_planned && is_retryable && is_first),
-            "a switchover failed a statement that can be retried",
+            !(is_bystander && is_retryable && is_first),
+            "a statement was not retried",
         )?;
         let is_open = self.is_open() || matches!(command, Begin | AutocommitOff);
         require(
@@ -202,6 +202,11 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
+    /// Returns whether the only loss is one that no statement can have caused.
+    fn spares_bystanders(&self) -> bool {
+        matches!(self.losses, [Loss::Switchover | Loss::Kill | Loss::Silence])
+    }
+
     /// Returns whether the manual gives a reason to close the session at this command.
     fn may_close(&self, session: &Session, exchange: &Exchange, commits: bool) -> bool {
         let is_killed = self
@@ -246,8 +251,8 @@ impl Run<'_> {
             _ if kill == Some(KillResult::Accepted) => Err("the cancellation was lost"),
             Response::Error { code: 1213, text } => {
                 require(!self.losses.is_empty(), "no server was lost")?;
-                let is_planned = self.losses == [Loss::Switchover] && kill.is_none();
-                session.on_rolled_back(*command, is_planned, text)
+                let is_bystander = self.spares_bystanders() && kill.is_none();
+                session.on_rolled_back(*command, is_bystander, text)
             }
             Response::Error { code, .. } => {
                 let is_true = match (command, code) {

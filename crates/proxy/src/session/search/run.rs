@@ -187,7 +187,7 @@ async fn kill(
         // Only a server that is still running can report the cancellation.
         sleep(Duration::from_millis(100)).await;
         return match cluster.losses.borrow().get(&target.0) {
-            Some(Loss::Crash | Loss::Silence) => KillResult::Unknown,
+            Some(Loss::Crash | Loss::Kill | Loss::Silence) => KillResult::Unknown,
             Some(Loss::Switchover) | None => KillResult::Accepted,
         };
     };
