@@ -43,7 +43,8 @@ pub struct TableAffectedRows {
     /// Whether the counts may include rows changed by foreign key cascades, which MySQL does not
     /// report as affected rows.
     pub may_cascade: bool,
-    /// The integers of the first inserted row by column, each read as signed and as unsigned.
+    /// The integers of the first inserted or updated row by column, each read as signed and as unsigned. Those of an
+    /// updated row are its new values.
     pub first_row_integers: BTreeMap<usize, [u64; 2]>,
 }
 
@@ -68,7 +69,7 @@ impl TableAffectedRows {
         &self.name
     }
 
-    /// Returns an integer column of the first inserted row, encoded like the last insert id of an
+    /// Returns an integer column of the first inserted or updated row, encoded like the last insert id of an
     /// OK packet. `column` is zero-based.
     #[must_use]
     pub fn first_insert_id(&self, column: usize, is_unsigned: bool) -> Option<u64> {
@@ -201,9 +202,13 @@ impl ChangeSummaryParser {
         }
         table.may_cascade |= head.flags & NO_FOREIGN_KEY_CHECKS != 0;
         while !cursor.is_empty() {
-            let is_first = event_type == EventType::WRITE_ROWS && table.inserted == 0;
-            let mut integers = Vec::new();
-            map.skip_row(&mut cursor, head.present, is_first.then_some(&mut integers))?;
+            let is_first =
+                event_type != EventType::DELETE_ROWS && table.inserted + table.updated == 0;
+            if head.present_after.is_some() {
+                map.skip_row(&mut cursor, head.present, None)?;
+            }
+            let (present, mut integers) = (head.present_after.unwrap_or(head.present), Vec::new());
+            map.skip_row(&mut cursor, present, is_first.then_some(&mut integers))?;
             table
                 .first_row_integers
                 .extend(
@@ -215,9 +220,6 @@ impl ChangeSummaryParser {
                             Some((column, [read(false)?, read(true)?]))
                         }),
                 );
-            if let Some(present) = head.present_after {
-                map.skip_row(&mut cursor, present, None)?;
-            }
             *match event_type {
                 EventType::WRITE_ROWS => &mut table.inserted,
                 EventType::UPDATE_ROWS => &mut table.updated,

@@ -20,6 +20,7 @@ mod binlog_dump;
 mod binlog_guard;
 mod change_user;
 mod client;
+mod closing;
 mod continuity;
 mod crash_check;
 mod drain;
@@ -57,8 +58,8 @@ use crate::backend::drain::{DrainStage, SHUTDOWN_LABEL};
 use crate::backend::port_kind::{PortKind, is_primary_alive};
 use crate::backend::proxy::Proxy;
 use crate::login::authenticate::ClientAccount;
-use crate::packets::disconnect::{close_idle_session, close_with_error};
-use crate::packets::error_packet::{self, AutomaticRetry};
+use crate::packets::disconnect::LOGIN_LOST;
+use crate::packets::error_packet;
 use crate::packets::frames::HEADER_BYTES;
 use crate::pump::ForwardingStopReason;
 use crate::rare_event::rare_event;
@@ -98,26 +99,14 @@ pub(crate) async fn serve_session(
     };
     let reason = match login {
         Ok(account) => ClientSession::new(&mut relay, &account).run().await,
+        Err(CloseReason::ServerLost) => {
+            CloseReason::WithError(port.server_lost_error().0, LOGIN_LOST.to_owned())
+        }
         Err(reason) => reason,
     };
-    drop((relay.server, open_session));
-    relay.tracker.on_closing();
+    drop(open_session);
     metrics.record_close(reason.label(&port));
-    let (framing, state) = (&relay.tracker.framing, &relay.tracker.state);
-    let may_have_committed =
-        port.is_writable() && !framing.is_between_commands() && state.may_commit();
-    if let CloseReason::NotExecuted(text) = &reason {
-        close_idle_session(relay.client.io, framing, text).await;
-    } else if let Some(text) = reason.message(&port, may_have_committed) {
-        let retry = match state.is_pdo_commit() {
-            true => AutomaticRetry::Harmless,
-            false if state.command.is_retry() && !framing.is_between_commands() => {
-                AutomaticRetry::Harmful
-            }
-            false => reason.automatic_retry(may_have_committed),
-        };
-        close_with_error(relay.client.io, framing, &text, retry).await;
-    }
+    closing::close(relay, reason).await;
 }
 
 /// Waits until a node that shuts down gives up its unfinished logins.

@@ -20,7 +20,6 @@ import mysql.connector
 import pymysql
 
 # The error for a lost connection names a GTID only if that transaction was committed.
-ER_LOCK_DEADLOCK = 1213
 GTID = re.compile(r"[0-9a-f-]{36}:\w")
 
 PORT, CA = int(sys.argv[1]), sys.argv[2]
@@ -28,6 +27,10 @@ FOUND_ROWS = 2
 CREATE_TABLE = "CREATE TABLE t (id INT AUTO_INCREMENT PRIMARY KEY, v INT, s VARCHAR(400))"
 FOUR_ROWS = [CREATE_TABLE, "INSERT INTO t (v) VALUES (1), (2), (3), (3)"]
 NO_AUTO_INCREMENT = ["CREATE TABLE t (id INT PRIMARY KEY, v INT)", "INSERT INTO t VALUES (1, 1), (2, 2)"]
+TWO_KEYS = [
+    "CREATE TABLE t (id INT AUTO_INCREMENT PRIMARY KEY, v INT UNIQUE, w INT)",
+    "INSERT INTO t (v) VALUES (1), (2)",
+]
 NOTES = ["CREATE TABLE notes (id INT AUTO_INCREMENT PRIMARY KEY, v INT)", "INSERT INTO notes VALUES (500, 1)"]
 PARENT_CHILD = [
     "CREATE TABLE p (id INT PRIMARY KEY, v INT)",
@@ -62,6 +65,15 @@ RECONSTRUCTED = [
     (FOUR_ROWS, "INSERT INTO t (v) SELECT v FROM t"),
     (FOUR_ROWS, "INSERT INTO t (v) VALUES (1) ON DUPLICATE KEY UPDATE v = 5"),
     (FOUR_ROWS, "REPLACE INTO t (v) VALUES (1)"),
+    (FOUR_ROWS, "INSERT INTO t (id, v) VALUES (2, 1) ON DUPLICATE KEY UPDATE v = 5"),
+    (FOUR_ROWS, "INSERT INTO t SET id = 2, v = 1 ON DUPLICATE KEY UPDATE id = 40, v = 5"),
+    (TWO_KEYS, "INSERT INTO t (v) VALUES (2) AS new ON DUPLICATE KEY UPDATE w = new.v + 5"),
+    (NO_AUTO_INCREMENT, "INSERT INTO t VALUES (1, 1) ON DUPLICATE KEY UPDATE v = v + 1"),
+    (NO_AUTO_INCREMENT, "INSERT INTO t VALUES (1, 1), (2, 7), (3, 3), (3, 4) ON DUPLICATE KEY UPDATE v = VALUES(v)"),
+    (FOUR_ROWS, "REPLACE INTO t (id, v) VALUES (1, 5)"),
+    (TWO_KEYS, "REPLACE INTO t (v) VALUES (2)"),
+    (TWO_KEYS, "REPLACE INTO t VALUES (1, 2, 9)"),
+    (TWO_KEYS, "REPLACE INTO t SET id = 1, v = 7"),
     (NO_AUTO_INCREMENT, "INSERT INTO t VALUES (5, 5)"),
     (NO_AUTO_INCREMENT, "INSERT INTO t VALUES (5, 5), (6, 6)"),
     (with_trigger("AFTER", "INSERT"), "INSERT INTO t (v) VALUES (1), (2)"),
@@ -104,8 +116,8 @@ RECONSTRUCTED = [
 GTID_ONLY = [
     (FOUR_ROWS, "INSERT IGNORE INTO t (v) VALUES (1)"),
     (FOUR_ROWS, "INSERT INTO t VALUES (NULL, 1, 'a'), (90, 1, 'a')"),
-    (FOUR_ROWS, "INSERT INTO t (id, v) VALUES (1, 1) ON DUPLICATE KEY UPDATE v = 5"),
-    (FOUR_ROWS, "REPLACE INTO t (id, v) VALUES (1, 5)"),
+    (FOUR_ROWS, "INSERT INTO t (id, v) VALUES (1, 1), (9, 9) ON DUPLICATE KEY UPDATE v = 5"),
+    (NO_AUTO_INCREMENT, "REPLACE INTO t VALUES (1, 1), (2, 5)"),
     (FOUR_ROWS, "UPDATE t SET v = LAST_INSERT_ID(v + 7) WHERE id = 1"),
     (FOUR_ROWS, "ALTER TABLE t MODIFY v BIGINT"),
     (FOUR_ROWS, "CREATE TABLE u SELECT * FROM t"),
@@ -159,12 +171,12 @@ class Case:
     def run_across_crash(self):
         """Runs the statement while its server is killed.
 
-        A prepared statement is still waiting for the response to COM_STMT_PREPARE at that time. The proxy does not
-        repeat a command that may have crashed the server, so the client gets error 1213 and retries.
+        A prepared statement is still waiting for the response to COM_STMT_PREPARE at that time. If that has taken more
+        than a second, the proxy does not repeat it, and the client does so on a new connection.
         """
         self.run()
-        if self.values:
-            assert self.response[0] == ER_LOCK_DEADLOCK, self.response
+        if self.values and not self.session.is_connected():
+            self.session.reconnect()
             self.cursor = self.session.cursor(prepared=True)
             self.run()
 
@@ -179,7 +191,8 @@ def all_cases():
     yield Case(True, FOUR_ROWS, "CREATE TABLE u (a INT)", ["BEGIN", "INSERT INTO t (v) VALUES (1)"])
     yield Case(True, FOUR_ROWS, "DELETE FROM t", flags=FOUND_ROWS)
     yield Case(False, FOUR_ROWS, "UPDATE t SET v = 3", flags=FOUND_ROWS)
-    yield Case(False, FOUR_ROWS, "INSERT INTO t (v) VALUES ('x')", ["SET sql_mode = ''"])
+    yield Case(True, TWO_KEYS, "INSERT INTO t (v) VALUES (2) ON DUPLICATE KEY UPDATE w = 5", flags=FOUND_ROWS)
+    yield Case(True, FOUR_ROWS, "INSERT INTO t (v) VALUES ('x')", ["SET sql_mode = ''"])
 
 
 def count_transactions(root):

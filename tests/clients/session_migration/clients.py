@@ -156,13 +156,13 @@ class MultiPacketCommand:
 class PinnedSession:
     """A session with state that cannot be migrated loses its connection, and never gets a wrong result."""
 
-    def __init__(self, setup, next_statement):
-        self.next, self.session = next_statement, connect_pymysql(autocommit=True)
+    def __init__(self, setup, next_statement, code=2006):
+        self.next, self.code, self.session = next_statement, code, connect_pymysql(autocommit=True)
         execute(self.session, setup)
 
     def check(self):
         number = error_code(lambda: execute(self.session, self.next))
-        assert number == 2013, (self.next, number)
+        assert number == self.code, (self.next, number)
 
 
 class WithoutTls:
@@ -214,7 +214,7 @@ def create_cases():
     yield PinnedSession("CREATE TEMPORARY TABLE app.mine SELECT 1", "SELECT * FROM app.mine")
     yield PinnedSession("SELECT GET_LOCK('mine', 1)", "SELECT 1")
     yield PinnedSession("SELECT @a := 1", "SELECT @a")
-    yield PinnedSession("UPDATE app.numbered SET v = 0 WHERE id = -1", "SELECT ROW_COUNT()")
+    yield PinnedSession("UPDATE app.numbered SET v = 0 WHERE id = -1", "SELECT ROW_COUNT()", code=2013)
     yield WithoutTls()
     yield KillQuery()
 

@@ -60,7 +60,9 @@ async fn check_leader_is_stable() -> Result<(), TimingFailure> {
     let (status, output) = running.finish(duration + Duration::from_secs(30)).await;
     let mut timing = TimingChecks::default();
     // An election closes the connections, and so does an expired lease.
-    let is_lost = output.contains("error 2013") || output.contains("errno = 2013");
+    let is_lost = ["error 2013", "errno = 2013", "error 2006", "errno = 2006"]
+        .iter()
+        .any(|text| output.contains(text));
     assert!(status.success() || is_lost, "sysbench failed: {output}");
     timing.check(status.success(), format!("sysbench failed: {output}"));
     timing.check(raft_terms(&cluster).await == before, "the leader changed");

@@ -53,18 +53,13 @@ impl Round {
     fn allowed_results(self, case: BankCase) -> &'static [&'static str] {
         const ANY: &[&str] = &["confirmed", "rolled-back", "failed"];
         match (self.fault, case.framework, case.style, self.pause) {
-            // The response to an upsert that updates a row cannot be rebuilt from the log.
-            (Fault::CrashAfterCommit, _, "autocommit", _) => &["failed"],
             (Fault::CrashAfterCommit, _, style, _) if style != "ping" => &["confirmed"],
             // Nothing is lost yet.
-            (Fault::Switchover | Fault::Crash, _, "autocommit", _)
-            | (Fault::Switchover | Fault::Crash, _, _, "begin") => &["confirmed"],
+            (_, _, "autocommit", _) | (_, _, _, "begin") => &["confirmed"],
             // As with a plain server, Laravel 8 cannot begin a transaction after a failed commit,
             // and Sequelize's own retry of a statement replaces the error.
             (_, "laravel", "attempts", "commit") | (_, "sequelize", "statement-retry", _) => ANY,
             _ if self.retry == "retry" => &["confirmed"],
-            // After an earlier failure, the port does not repeat a statement that met a freeze.
-            (_, _, "autocommit", _) | (_, _, _, "begin") => &["confirmed", "rolled-back"],
             _ => &["rolled-back"],
         }
     }

@@ -63,7 +63,6 @@ async fn connectors_survive_a_switchover() {
     }
     // Sessions also survive a crash of mysqld while its sidecar keeps running.
     cluster.node(next).signal_mysqld(Signal::KILL);
-    // A statement that reaches the dying server gets error 1213; see `proxy::statement_retry`.
     cluster.wait_for_role(next, "repairing", "", TIMEOUT).await;
     for terminal in &mut terminals {
         assert_eq!(terminal.query("SELECT @@time_zone;"), "+05:00");

@@ -62,7 +62,7 @@ async fn write_is_retried_only_if_it_is_certainly_safe() {
     }
     cluster.wait_until_healthy(TIMEOUT).await;
 
-    // After a crash no write is retried, and a commit of another connection is not the write's.
+    // After an unexplained crash no write is retried, and a commit of another connection is not the write's.
     let _holder = lock_rows(port).await;
     let plain = start_write(&cluster, second, port, "DELETE FROM t WHERE id = 1", false).await;
     let mut confused = Vec::new();
@@ -80,7 +80,7 @@ async fn write_is_retried_only_if_it_is_certainly_safe() {
         write_as(&cluster, second, &write.connection, &[other]).await;
         confused.push(write);
     }
-    cluster.node(second).signal_mysqld(Signal::KILL);
+    cluster.node(second).signal_mysqld(Signal::SYS);
     let result = plain.result.await.expect("join the client");
     assert!(
         matches!(result, Err(SqlError::Server { code: 1213, .. })),

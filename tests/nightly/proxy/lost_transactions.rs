@@ -30,6 +30,10 @@ const SCRIPTS: &[(&[&str], &str)] = &[
     ),
     (&["RELEASE SAVEPOINT s", "COMMIT"], "open 1213"),
     (
+        &["SAVEPOINT t", LOST, "SAVEPOINT t", "ROLLBACK"],
+        "open 1213 open ok",
+    ),
+    (
         &["COMMIT AND CHAIN", LOST, "ROLLBACK AND CHAIN"],
         "1213 1213 open",
     ),
@@ -54,6 +58,11 @@ async fn no_statement_runs_outside_its_transaction() {
     }
     let mut forgetful = begin(port, &["BEGIN", LOST]).await;
     let mut slow = begin(port, &["BEGIN", LOST]).await;
+    let mut pinging = begin(port, &["SET autocommit = 0", "SELECT v FROM t"]).await;
+    let mut pinned = RawSession::connect(port, SESSION_TRACK).await;
+    run(&mut pinned, &["CREATE TEMPORARY TABLE u (a INT)"], false).await;
+    let mut pinned_in_transaction =
+        begin(port, &["CREATE TEMPORARY TABLE u (a INT)", "BEGIN"]).await;
     // A replica serves its own node's port, and its promotion ends its sessions.
     let replica = cluster.others(primary)[0];
     let (port, read) = (cluster.node(replica).ports.read_only, "SELECT v FROM t");
@@ -70,6 +79,15 @@ async fn no_statement_runs_outside_its_transaction() {
     }
     let responses = run(&mut reader, &[read, read, "ROLLBACK", read], false).await;
     assert_eq!(responses, "1213 1213 ok ok");
+    assert_eq!(
+        run(&mut pinging, &["ping", LOST, "ping"], false).await,
+        "open 1213 2013"
+    );
+    assert_eq!(run(&mut pinned, &[LOST], false).await, "2006");
+    assert_eq!(
+        run(&mut pinned_in_transaction, &[LOST], false).await,
+        "2013"
+    );
     for session in [&mut forgetful, &mut slow] {
         assert_eq!(run(session, &[LOST], false).await, "1213");
     }
@@ -97,41 +115,34 @@ async fn setting_allows_a_retry_without_rollback() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn first_frozen_machine_costs_only_transactions_with_results() {
+async fn frozen_machine_costs_only_transactions_with_results() {
     const READ: &str = "SELECT v FROM t";
-    /// The commands before and after the freeze, and the responses in the first and the second one.
-    const CASES: [(&[&str], &[&str], [&str; 2]); 10] = [
-        (&[READ], &[READ], ["ok", "1213"]),
-        (&["BEGIN", LOST], &["reset", READ], ["ok ok"; 2]),
+    /// The commands before and after the freeze, and the responses to the latter.
+    const CASES: [(&[&str], &[&str], &str); 10] = [
+        (&[READ], &[READ], "ok"),
+        (&["BEGIN", LOST], &["reset", READ], "ok ok"),
         (
             &["SET completion_type = 1", "BEGIN", LOST],
             &["ROLLBACK"],
-            ["2013"; 2],
+            "2013",
         ),
-        (&[KEPT], &[KEPT], ["ok", "1213"]),
-        (&[KEPT], &["BEGIN", LOST, "ROLLBACK"], ["open open ok"; 2]),
-        (&["BEGIN"], &["ping", LOST, "ROLLBACK"], ["open open ok"; 2]),
-        (
-            &[KEPT, "BEGIN"],
-            &[LOST, LOST, "ROLLBACK"],
-            ["open open ok", "1213 1213 ok"],
-        ),
-        (
-            &[KEPT, "SET autocommit = 0"],
-            &[KEPT, "COMMIT"],
-            ["open ok", "1213 1213"],
-        ),
+        (&[KEPT], &[KEPT], "ok"),
+        (&[KEPT], &["BEGIN", LOST, "ROLLBACK"], "open open ok"),
+        (&["BEGIN"], &["ping", LOST, "ROLLBACK"], "open open ok"),
+        (&[KEPT, "BEGIN"], &[LOST, LOST, "ROLLBACK"], "open open ok"),
+        (&[KEPT, "SET autocommit = 0"], &[KEPT, "COMMIT"], "open ok"),
         (
             &["START TRANSACTION READ ONLY"],
             &["ping", LOST],
-            ["open 1792"; 2],
+            "open 1792",
         ),
-        (&["BEGIN", READ], &[LOST, "COMMIT"], ["1213 1213"; 2]),
+        (&["BEGIN", READ], &[LOST, "COMMIT"], "1213 1213"),
     ];
     let (cluster, _certs) = Cluster::start_with_session_migration("frozen", BINARY, "").await;
     let (first, _) = create_table(&cluster).await;
     let entry = cluster.node(cluster.others(first)[0]);
-    for round in [0, 1] {
+    // The second loss is like the first, because that server is healthy again.
+    for _ in 0..2 {
         if cluster.wait_for_primary(TIMEOUT).await == entry.id {
             cluster.switch_over(first).await;
             cluster.wait_until_healthy(TIMEOUT).await;
@@ -144,7 +155,7 @@ async fn first_frozen_machine_costs_only_transactions_with_results() {
             run(&mut session, before, false).await;
             checks.push(async move {
                 let responses = run(&mut session, after, false).await;
-                assert_eq!(responses, expected[round], "{before:?}, {after:?}");
+                assert_eq!(responses, expected, "{before:?}, {after:?}");
             });
         }
         primary.signal(Signal::STOP);
@@ -161,7 +172,7 @@ async fn first_frozen_machine_costs_only_transactions_with_results() {
         primary.signal(Signal::CONT);
         cluster.wait_until_healthy(TIMEOUT).await;
     }
-    assert_kept(cluster, 10).await;
+    assert_kept(cluster, 12).await;
 }
 
 /// Returns the primary and its read-write port.

@@ -21,7 +21,7 @@ const BALANCER_IP: &str = "127.0.0.9";
 const PROXY_HEADER: &[u8] = b"PROXY TCP4 192.0.2.7 127.0.0.1 40000 7010\r\n";
 
 /// A named lock exists on one server only, so it pins the session and prevents its migration.
-const LOCK_AND_SLEEP: &str = "SELECT GET_LOCK('mine', 1); SELECT SLEEP(60)";
+const LOCK_AND_SLEEP: &str = "SELECT GET_LOCK('mine', 1); BEGIN; SELECT SLEEP(60)";
 const CREATE_TLS_ACCOUNT: &str = "CREATE USER secure IDENTIFIED BY 'pw' REQUIRE SSL";
 const CLIENT_IP_QUERY: &str = "SELECT ATTR_VALUE FROM performance_schema.session_account_connect_attrs \
                       WHERE PROCESSLIST_ID = CONNECTION_ID() AND ATTR_NAME = '_client_ip'";

@@ -25,6 +25,14 @@ pub(crate) const PRIMARY_LOST: &str = concat!(
     commit_is_unknown!()
 );
 
+/// The same for a session that had no command in flight.
+pub(crate) const PRIMARY_LOST_WHILE_IDLE: &str = "Quorate: the primary for this connection changed, lost its lease or \
+    closed the session. Reconnect to continue.";
+
+/// The error message for a client whose server was lost before its login had finished.
+pub(crate) const LOGIN_LOST: &str = "Quorate: the server closed the connection or did not respond during the login. \
+    Reconnect to try again.";
+
 /// The advice about an unacknowledged commit, for messages that state their own cause first.
 pub(crate) const UNKNOWN_COMMIT_ADVICE: &str = commit_is_unknown!();
 
@@ -64,6 +72,16 @@ pub(crate) async fn close_with_error(
 pub(crate) async fn close_idle_session(client: BoxIo, framing: &ProtocolTracker, text: &str) {
     let error = error_packet::not_executed(framing.accepts_lost_connection_error(), text);
     send_and_close(client, &error).await;
+}
+
+/// Like [`close_idle_session`], for a session that has lost its server. A client that would reject error 2006 gets no
+/// packet, as from a plain server.
+pub(crate) async fn close_after_idle_loss(client: BoxIo, framing: &ProtocolTracker, text: &str) {
+    if framing.accepts_lost_connection_error()
+        && framing.error_delivery() == ErrorPacketPlacement::Packet(1)
+    {
+        close_idle_session(client, framing, text).await;
+    }
 }
 
 /// Writes the packet, shuts down the write side, and drains the client's remaining input. Closing

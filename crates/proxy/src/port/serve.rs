@@ -17,7 +17,8 @@ use crate::fresh::commit_tracker::CommitNotifier;
 use crate::fresh::session::SessionReadFreshness;
 use crate::metrics::{PortMetrics, SPLIT_PORT};
 use crate::packets::disconnect::{
-    PRIMARY_LOST, REPLICA_LOST, close_idle_session, close_with_error, reject_connection,
+    LOGIN_LOST, PRIMARY_LOST, PRIMARY_LOST_WHILE_IDLE, REPLICA_LOST, close_after_idle_loss,
+    close_idle_session, close_with_error, reject_connection,
 };
 use crate::packets::error_packet::AutomaticRetry;
 use crate::packets::protocol_tracker::ProtocolTracker;
@@ -193,10 +194,8 @@ impl Proxy {
             exit = self.serve(&mut client, &mut gate, &mut hooks) => exit,
         };
         drop((gate, open));
-        let (lost_label, text) = match served_by {
-            BackendPrimaryOrReplica::Primary(_) => ("primary_changed", PRIMARY_LOST),
-            BackendPrimaryOrReplica::Replica(_) => ("replica_unfit", REPLICA_LOST),
-        };
+        let is_idle = hooks.activity.is_idle(&hooks.framing);
+        let (lost_label, text) = describe_loss(served_by, &hooks.activity, is_idle);
         let left_idle_by = hooks.activity.left_idle_by(&hooks.framing);
         let retry = hooks.activity.automatic_retry(&hooks.framing);
         // A handover must not wait for a session that only delivers its last error.
@@ -224,7 +223,10 @@ impl Proxy {
         let reason = hooks.freshness.and_then(SessionReadFreshness::close_reason);
         let reason = reason.map(|reason| format!("Quorate: {reason}. Reconnect to try again."));
         let text = reason.as_deref().unwrap_or(text);
-        close_with_error(client, &hooks.framing, text, retry).await;
+        match is_idle {
+            true => close_after_idle_loss(client, &hooks.framing, text).await,
+            false => close_with_error(client, &hooks.framing, text, retry).await,
+        }
     }
 
     async fn serve(
@@ -284,6 +286,23 @@ impl Proxy {
             pump_buffered(&mut requests, &mut responses, client, gate, hooks).await;
         }
         PassThroughExit::Drained(departure)
+    }
+}
+
+/// Returns the metric label and the error message for a pass-through session that has lost its server.
+fn describe_loss(
+    served_by: BackendPrimaryOrReplica,
+    activity: &PassThroughActivity<'_>,
+    is_idle: bool,
+) -> (&'static str, &'static str) {
+    let text = match (activity.has_logged_in(), is_idle) {
+        (false, _) => LOGIN_LOST,
+        (true, true) => PRIMARY_LOST_WHILE_IDLE,
+        (true, false) => PRIMARY_LOST,
+    };
+    match served_by {
+        BackendPrimaryOrReplica::Primary(_) => ("primary_changed", text),
+        BackendPrimaryOrReplica::Replica(_) => ("replica_unfit", REPLICA_LOST),
     }
 }
 

@@ -121,10 +121,14 @@ pub(super) fn insert_id(
     let Some(column) = auto_increment.column else {
         return Some((0, false));
     };
+    let is_single = insert.values.single_row().is_some();
     let is_generated = match auto_increment.classify_value(insert) {
+        _ if insert.may_update && !is_single => return None,
+        // An upsert that updates a row reports that row's id.
+        _ if table.updated > 0 && !insert.replaces => false,
         // In a multi-row insert only some rows may have a generated id, and the server reports the
         // first of those.
-        _ if auto_increment.position(insert).is_some() && insert.values.single_row().is_none() => {
+        _ if auto_increment.position(insert).is_some() && !is_single => {
             return None;
         }
         AutoIncrementValue::Generated => true,

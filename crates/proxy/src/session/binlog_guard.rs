@@ -113,5 +113,5 @@ pub(super) fn closed_by_server(is_between_commands: bool) -> CloseReason {
         "Quorate: the server closed this session. That also happens if sql_log_bin is off. \
          {ADVICE}. {outcome}"
     );
-    CloseReason::WithError("server", text)
+    CloseReason::ClosedByServer(text)
 }

@@ -62,8 +62,8 @@ pub(super) enum CloseReason {
     Killed,
     /// The command in flight has committed, as this message says, but its response is lost.
     Committed(String),
-    /// On the split port, the client has received only part of a replica's result.
-    ReplicaReadInterrupted,
+    /// The server has closed the session, with a possible reason in this message.
+    ClosedByServer(String),
 }
 
 impl From<MigrationError> for CloseReason {
@@ -79,6 +79,26 @@ impl From<MigrationError> for CloseReason {
 impl CloseReason {
     pub(super) const CLIENT_CLOSED: Self = Self::Silent("client");
 
+    /// A read on the split port has lost its replica, and cannot go to the primary. It fails as on a plain server.
+    pub(super) const REPLICA_READ_LOST: Self = Self::Silent("replica_unfit");
+
+    /// Returns whether the session ends because its server is gone, and not because of a command of its client.
+    pub(super) fn is_server_loss(&self) -> bool {
+        use MigrationError::{InsertIdNotRestored, MissingState, Prepared, Translation};
+        match self {
+            Self::ServerLost | Self::Killed | Self::ClosedByServer(_) => true,
+            Self::NotMigrated(obstacle) => !matches!(
+                **obstacle,
+                MissingState(_) | InsertIdNotRestored | Prepared(_) | Translation(_)
+            ),
+            Self::Silent(_)
+            | Self::WithError(..)
+            | Self::NotExecuted(_)
+            | Self::RollbackMissing
+            | Self::Committed(_) => false,
+        }
+    }
+
     pub(super) fn client_io(error: io::Error) -> Self {
         tracing::debug!(%error, "closing client session after an I/O error");
         Self::CLIENT_CLOSED
@@ -89,7 +109,7 @@ impl CloseReason {
         match self {
             Self::Silent(label) | Self::WithError(label, _) => label,
             Self::Committed(_) | Self::Killed => "primary_changed",
-            Self::ReplicaReadInterrupted => "replica_unfit",
+            Self::ClosedByServer(_) => "server",
             Self::NotExecuted(_) => SHUTDOWN_LABEL,
             Self::ServerLost | Self::NotMigrated(_) | Self::RollbackMissing => {
                 port.server_lost_error().0
@@ -101,14 +121,9 @@ impl CloseReason {
     pub(super) fn cause(&self, port: &PortKind, may_have_committed: bool) -> Option<String> {
         match self {
             Self::Silent(_) => None,
-            Self::WithError(_, text) | Self::NotExecuted(text) | Self::Committed(text) => {
+            Self::WithError(_, text) | Self::NotExecuted(text) | Self::Committed(text) | Self::ClosedByServer(text) => {
                 Some(text.clone())
             }
-            Self::ReplicaReadInterrupted => Some(
-                "Quorate: the replica became unhealthy or closed the connection while sending the \
-                 result. Reconnect to continue."
-                    .to_owned(),
-            ),
             Self::Killed => Some(
                 "Quorate: this session was killed, and any open transaction was rolled back. Reconnect to \
                  continue."
@@ -129,7 +144,6 @@ impl CloseReason {
     /// Returns whether the client may send its last command again on a new connection.
     pub(super) fn automatic_retry(&self, may_have_committed: bool) -> AutomaticRetry {
         match self {
-            Self::ReplicaReadInterrupted => AutomaticRetry::Harmless,
             Self::Committed(_) | Self::Killed | Self::RollbackMissing => AutomaticRetry::Harmful,
             _ if may_have_committed => AutomaticRetry::Harmful,
             _ => AutomaticRetry::Harmless,

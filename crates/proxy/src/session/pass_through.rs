@@ -99,6 +99,15 @@ impl<'p> PassThroughActivity<'p> {
         }
     }
 
+    pub(crate) fn has_logged_in(&self) -> bool {
+        self.flags.is_some()
+    }
+
+    /// Returns whether certainly no command is in flight, and no transaction is open.
+    pub(crate) fn is_idle(&self, framing: &ProtocolTracker) -> bool {
+        self.current(framing) == SessionActivity::Idle
+    }
+
     /// Returns how the session ends, if it has to leave and can do so now.
     pub(crate) fn departure(&mut self, framing: &ProtocolTracker) -> Option<Departure> {
         let activity = self.current(framing);
@@ -138,7 +147,7 @@ impl<'p> PassThroughActivity<'p> {
     /// Returns the node whose shutdown explains the loss of the session's server, if the session was
     /// between transactions.
     pub(crate) fn left_idle_by(&self, framing: &ProtocolTracker) -> Option<NodeId> {
-        let is_idle = self.current(framing) == SessionActivity::Idle;
+        let is_idle = self.is_idle(framing);
         self.drain
             .stopped_server(self.served_by)
             .filter(|_| is_idle)

@@ -23,7 +23,6 @@ use crate::backend::proxy::Proxy;
 use crate::backend::route::RoutingState;
 use crate::gate::protocol::{LOOPBACK, RequestedSessionKind};
 use crate::login::authenticate::ClientAccount;
-use crate::packets::error_packet::{self, AutomaticRetry, RollbackCause};
 use crate::packets::frames::HEADER_BYTES;
 use crate::packets::protocol::{
     COM_CHANGE_USER, COM_QUERY, COM_RESET_CONNECTION, COM_STMT_CLOSE, COM_STMT_EXECUTE,
@@ -97,11 +96,6 @@ impl<'a> ReadRouter<'a> {
             ReplicaReadOutcome::Unavailable => {
                 self.replicas.back_off();
                 proxy.parts.metrics.record_read("primary");
-            }
-            ReplicaReadOutcome::Crashed => {
-                self.replicas.back_off();
-                self.last_read_at = None;
-                return fail_read(relay, &command).await.map(|()| None);
             }
         }
         self.prepare_for_primary(relay, &command).await;
@@ -266,16 +260,6 @@ fn target_of(payload: &[u8], state: &SessionState) -> RouteTarget {
 
 fn is_query(command: &[u8], state: &SessionState) -> bool {
     state.analyze(&command[HEADER_BYTES..]).kind.is_query()
-}
-
-/// Returns an error to the client for a read whose replica died while running it. The session
-/// continues.
-async fn fail_read(relay: &mut SessionRelay<'_>, command: &[u8]) -> Result<(), CloseReason> {
-    let error = error_packet::rolled_back(1, RollbackCause::ServerFailed, AutomaticRetry::Harmless);
-    relay.tracker.framing.client_sent(command);
-    relay.client.write(&error).await?;
-    relay.tracker.framing.server_sent(&error);
-    Ok(())
 }
 
 /// Sets the value of `FOUND_ROWS()` on the primary, which then has the diagnostics of a query

@@ -382,7 +382,7 @@ impl SessionState {
                 is_read_only: true,
                 ..with_role(
                     match statement_id(payload).and_then(|id| self.prepared.get(id)) {
-                        Some(_) => TransactionRole::Ping,
+                        Some(_) => TransactionRole::StatementReset,
                         None => TransactionRole::Work,
                     },
                 )

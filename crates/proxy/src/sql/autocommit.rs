@@ -193,8 +193,11 @@ fn parse_insert(tokens: &[SqlToken<'_>], replaces: bool) -> Option<InsertStateme
     let (keyword, rest) = rest.split_first()?;
     if keyword.is_any(&["values", "value"]) {
         insert.values = parse_rows(rest)?;
-    } else if keyword.is_word("set") && !insert.may_update {
-        let assignments = split_at_commas(rest).map(|part| match part {
+    } else if keyword.is_word("set") {
+        let is_clause =
+            |pair: &[SqlToken<'_>]| pair[0].is_word("on") && pair[1].is_word("duplicate");
+        let end = rest.windows(2).position(is_clause).unwrap_or(rest.len());
+        let assignments = split_at_commas(&rest[..end]).map(|part| match part {
             [column, SqlToken::Symbol(b'='), value @ ..] => {
                 Some((column.identifier()?, classify_value(value)))
             }

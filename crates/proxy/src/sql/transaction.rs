@@ -21,10 +21,12 @@ pub(crate) enum TransactionRole {
     Commit,
     /// Discards the whole transaction.
     Rollback,
-    /// `ROLLBACK TO SAVEPOINT` or `RELEASE SAVEPOINT`, with which a framework leaves a nested block.
-    Unwind,
-    /// A protocol command that only returns the status flags.
+    /// Sets, releases or rolls back to a savepoint, as a framework does around a nested block.
+    Savepoint,
+    /// `COM_PING`, with which a client also tests whether it has to reconnect.
     Ping,
+    /// `COM_STMT_RESET`, which only returns the status flags on a new server.
+    StatementReset,
     /// A protocol command that does the same inside and outside a transaction.
     Independent,
     /// Any other command.
@@ -119,7 +121,7 @@ impl TransactionEffect {
                 };
             }
             StatementKind::Rollback if has_at(1, "to") => {
-                (self.role, self.commit) = (TransactionRole::Unwind, Behavior::Transactional);
+                (self.role, self.commit) = (TransactionRole::Savepoint, Behavior::Transactional);
             }
             StatementKind::Rollback if tokens.iter().skip(1).all(is_option) => {
                 (self.role, self.is_open_after) = (TransactionRole::Rollback, Some(chains));
@@ -131,9 +133,7 @@ impl TransactionEffect {
             }
             StatementKind::Savepoint => {
                 (self.commit, self.may_set_savepoint) = (Behavior::Transactional, true);
-                if has_at(0, "release") {
-                    self.role = TransactionRole::Unwind;
-                }
+                self.role = TransactionRole::Savepoint;
             }
             _ => {}
         }
@@ -177,7 +177,7 @@ impl TransactionEffect {
 
 #[cfg(test)]
 mod tests {
-    use super::TransactionRole::{Begin, Commit, Rollback, Unwind, Work};
+    use super::TransactionRole::{Begin, Commit, Rollback, Savepoint, Work};
     use super::*;
     use crate::sql::analysis::StatementInfo;
 
@@ -199,10 +199,10 @@ mod tests {
             ("ROLLBACK; SET autocommit = 0", Rollback, true),
             ("ROLLBACK a", Work, false),
             ("DELETE FROM t; ROLLBACK", Work, false),
-            ("ROLLBACK WORK TO a", Unwind, false),
-            ("RELEASE SAVEPOINT `a`", Unwind, false),
+            ("ROLLBACK WORK TO a", Savepoint, false),
+            ("RELEASE SAVEPOINT `a`", Savepoint, false),
             ("ROLLBACK TO a; DELETE FROM t", Work, false),
-            ("SAVEPOINT a", Work, false),
+            ("SAVEPOINT a", Savepoint, false),
             ("CREATE TABLE t (a INT)", Work, false),
             ("", Work, false),
         ] {

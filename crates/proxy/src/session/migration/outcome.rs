@@ -47,7 +47,10 @@ pub(super) fn plan_response(
         _ if framing.is_between_commands() => PlannedResponse::Nothing,
         ErrorPacketPlacement::Packet(sequence) if framing.is_awaiting_response() => {
             let role = state.last_role();
-            let is_unwinding = role == TransactionRole::Unwind && is_lost;
+            let needs_no_server = matches!(
+                role,
+                TransactionRole::Ping | TransactionRole::StatementReset
+            ) || role == TransactionRole::Savepoint && is_lost;
             if state.command.info().transaction.commit == StatementCommitBehavior::Rollback {
                 tracker.state.status.on_transaction_ended();
                 return Ok(PlannedResponse::Ok(sequence));
@@ -55,7 +58,7 @@ pub(super) fn plan_response(
             if let Some(reason) = state.command.info().effect.unanalyzed_reason() {
                 // A search of the log would prove nothing (A46).
                 return Err(MigrationError::Pinned(reason));
-            } else if role != TransactionRole::Ping && !is_unwinding {
+            } else if !needs_no_server {
                 // Consult the log even inside a transaction, because an error may have ended the
                 // transaction unnoticed.
                 return Ok(PlannedResponse::FromLog(sequence));
@@ -119,12 +122,16 @@ pub(super) async fn respond_from_log(
             Some(_) => return Ok(retry),
             None => report_cancelled_and_lost(relay, sequence).await?,
         },
-        [] if retry.is_none() => {
-            report_rollback(relay, sequence, RollbackCause::PrimaryChanged).await?
-        }
-        [] if may_retry => {
+        [] if retry.is_some() && may_retry => {
             state.command.mark_retried();
             return Ok(retry);
+        }
+        // WordPress takes any error for an empty result, but repeats a read whose connection was closed.
+        [] if state.is_resendable_read() => {
+            return Err(CloseReason::Silent(relay.port.server_lost_error().0));
+        }
+        [] if retry.is_none() => {
+            report_rollback(relay, sequence, RollbackCause::PrimaryChanged).await?
         }
         [] => report_rollback(relay, sequence, RollbackCause::ServerFailed).await?,
         [_] if commit_effect == StatementCommitBehavior::Commit => {

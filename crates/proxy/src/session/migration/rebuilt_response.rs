@@ -1,7 +1,8 @@
 //! Reconstructs the lost OK packet of an autocommitted statement from the Raft log and the SQL
 //! text.
 //!
-//! If the affected row count or the insert id is uncertain, no response is reconstructed.
+//! If the affected row count or the insert id is uncertain, no response is reconstructed. The log has no warnings, so
+//! the response reports none.
 
 use quorate_binlog::{TableAffectedRows, TransactionChangeSummary};
 use quorate_types::Gtid;
@@ -11,7 +12,7 @@ use crate::TicketedConnection;
 use crate::packets::frames::LOGIN_STEP_TIMEOUT;
 use crate::session::auto_increment::{AutoIncrementInfo, insert_id, set_insert_id};
 use crate::session::relay::SessionRelay;
-use crate::sql::autocommit::AutocommitStatement;
+use crate::sql::autocommit::{AutocommitStatement, InsertStatement};
 use crate::sql::names::TableName;
 
 const CLIENT_FOUND_ROWS: u32 = 1 << 1;
@@ -46,7 +47,7 @@ pub(super) async fn rebuild_response(
         let is_match = effects.is_ddl && before.len() <= usize::from(was_open);
         return is_match.then_some(OkPacketFields { rows, id: 0 });
     }
-    if was_open || !before.is_empty() || !effects.is_strict {
+    if was_open || !before.is_empty() {
         return None;
     }
     let counts_found = state.status.capabilities() & CLIENT_FOUND_ROWS != 0;
@@ -86,34 +87,46 @@ fn affected_rows(
     effects: &TransactionChangeSummary,
     counts_found: bool,
 ) -> Option<u64> {
-    let (table, is_single) = match statement {
+    let (name, insert) = match statement {
         AutocommitStatement::Ddl(_) => return None,
         // `CLIENT_FOUND_ROWS` also counts rows that matched but did not change, and those are not
         // logged.
         AutocommitStatement::Update(_) if counts_found => return None,
-        AutocommitStatement::Update(table) | AutocommitStatement::Delete(table) => (table, false),
-        // An insert that updates or replaces existing rows reports a different count.
-        AutocommitStatement::Insert(insert)
-            if insert.may_update && insert.values.single_row().is_none() =>
-        {
-            return None;
-        }
-        AutocommitStatement::Insert(insert) => {
-            (&insert.table, insert.values.single_row().is_some())
-        }
+        AutocommitStatement::Update(table) | AutocommitStatement::Delete(table) => (table, None),
+        AutocommitStatement::Insert(insert) => (&insert.table, Some(insert)),
     };
-    let table = target_table_effects(table, effects)?;
-    let (rows, others) = match statement {
-        AutocommitStatement::Update(_) => (table.updated, table.inserted + table.deleted),
-        AutocommitStatement::Delete(_) => (table.deleted, table.inserted + table.updated),
-        _ => (table.inserted, table.updated + table.deleted),
+    let table = target_table_effects(name, effects)?;
+    if let Some(insert) = insert {
+        return inserted_rows(insert, table, counts_found);
+    }
+    let rows = match statement {
+        AutocommitStatement::Update(_) => table.updated,
+        _ => table.deleted,
     };
-    let is_insert = matches!(statement, AutocommitStatement::Insert(_));
-    let is_certain = match is_insert {
-        true => rows == 1 || rows > 1 && !is_single,
-        false => rows <= 1 || !table.may_cascade,
+    let is_certain =
+        rows == table.inserted + table.updated + table.deleted && (rows <= 1 || !table.may_cascade);
+    is_certain.then_some(rows)
+}
+
+/// Returns the affected row count of an `INSERT` or a `REPLACE`, in which a changed row counts twice.
+fn inserted_rows(
+    insert: &InsertStatement,
+    table: &TableAffectedRows,
+    counts_found: bool,
+) -> Option<u64> {
+    let (written, is_single) = (
+        table.inserted + table.updated,
+        insert.values.single_row().is_some(),
+    );
+    let is_certain = match (insert.replaces, insert.may_update) {
+        _ if is_single && written != 1 => false,
+        // Among several rows, one that replaces its equal counts without being logged.
+        (true, _) => is_single && (table.deleted == 0 || !table.may_cascade),
+        // With `CLIENT_FOUND_ROWS`, so does a row that an update leaves as it is.
+        (false, true) => table.deleted == 0 && (is_single || !counts_found && !table.may_cascade),
+        (false, false) => table.deleted == 0 && table.updated == 0 && written > 0,
     };
-    (others == 0 && is_certain).then_some(rows)
+    is_certain.then_some(table.inserted + table.deleted + 2 * table.updated)
 }
 
 #[cfg(test)]

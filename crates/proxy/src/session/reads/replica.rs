@@ -48,8 +48,6 @@ pub(super) enum ReplicaReadOutcome {
     Failed,
     /// The connection is lost, and not because of this read.
     Unavailable,
-    /// The read may have crashed the replica, so no other server may run it.
-    Crashed,
 }
 
 /// A connection to a replica that mirrors the settings of the client's session on the primary.
@@ -230,12 +228,10 @@ impl ReplicaSession {
             let read = self.read_response(proxy, &mut buffered);
             if keepalive.during(proxy, &mut relay.server, read).await == 0 {
                 let loss = ServerLoss::examine(proxy, node).await;
-                return Ok(
-                    match loss.allows_retry(proxy, self.server.connection_id, sent_at) {
-                        true => ReplicaReadOutcome::Unavailable,
-                        false => ReplicaReadOutcome::Crashed,
-                    },
-                );
+                return match loss.allows_retry(proxy, self.server.connection_id, sent_at) {
+                    true => Ok(ReplicaReadOutcome::Unavailable),
+                    false => Err(CloseReason::REPLICA_READ_LOST),
+                };
             }
             framing.observe_server_bytes(&buffered[offset..], &mut probe);
             if probe.has_failed {
@@ -254,7 +250,7 @@ impl ReplicaSession {
             buffered.clear();
             let read = self.read_response(proxy, &mut buffered);
             if keepalive.during(proxy, &mut relay.server, read).await == 0 {
-                return Err(CloseReason::ReplicaReadInterrupted);
+                return Err(CloseReason::REPLICA_READ_LOST);
             }
             relay.tracker.framing.server_sent(&buffered);
         }

@@ -267,7 +267,8 @@ async fn switchover_waits_for_command_or_command_for_switchover() {
 #[tokio::test(start_paused = true)]
 async fn rejects_commands_that_continue_a_lost_transaction() {
     let (cluster, port) = (start_cluster().await, PortKind::ReadWrite);
-    let [rejected, refused, open] = [
+    let [closed, rejected, refused, open] = [
+        LostTransactionResponse::Close,
         LostTransactionResponse::RolledBack,
         LostTransactionResponse::RollbackRequired,
         LostTransactionResponse::StillOpen,
@@ -280,12 +281,13 @@ async fn rejects_commands_that_continue_a_lost_transaction() {
         (query("INSERT INTO t VALUES (1)"), rejected, refused, false),
         (prepare("DELETE FROM t"), rejected, refused, false),
         (prepare("ROLLBACK"), SEND, SEND, false),
+        (query("SAVEPOINT a"), open, open, false),
         (query("ROLLBACK TO a"), open, open, false),
         (query("COMMIT"), rejected, rejected, false),
         (query("BEGIN"), rejected, SEND, true),
         (query("ROLLBACK"), SEND, SEND, true),
         (packet(0, &[COM_RESET_CONNECTION]), SEND, SEND, true),
-        (packet(0, &[COM_PING]), open, open, false),
+        (packet(0, &[COM_PING]), open, closed, false),
         (packet(0, &[COM_QUIT]), SEND, SEND, false),
         (reset, open, open, false),
         (packet(0, EXECUTE_7), rejected, rejected, false),

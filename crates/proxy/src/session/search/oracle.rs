@@ -80,6 +80,13 @@ impl Session {
         self.is_manual || self.has_begun
     }
 
+    /// Returns whether a command is a read outside any transaction.
+    fn is_read(&self, command: Command) -> bool {
+        matches!(command, Command::Select | Command::Prepare)
+            && !self.is_open()
+            && !self.has_failed_commit
+    }
+
     /// Returns the keys that a command commits if it succeeds.
     fn commits(&self, command: Command, position: usize) -> Vec<u8> {
         match command {
@@ -98,7 +105,7 @@ impl Session {
         use Command::{Begin, Commit, Ping, Reset, Rollback, RollbackToSavepoint};
         let is_control = matches!(
             command,
-            Begin | Rollback | Reset | Ping | RollbackToSavepoint
+            Begin | Rollback | Reset | Ping | RollbackToSavepoint | Command::Savepoint
         );
         require(
             is_control || !self.is_rolled_back,
@@ -112,7 +119,8 @@ impl Session {
         let committed = self.commits(command, position);
         self.committed
             .extend((!committed.is_empty()).then_some(committed));
-        self.has_failed_commit &= matches!(command, Ping | RollbackToSavepoint);
+        self.has_failed_commit &=
+            matches!(command, Ping | RollbackToSavepoint | Command::Savepoint);
         self.has_results |= self.is_open() && !matches!(command, Ping | Command::Prepare);
         match command {
             Begin | Commit | Rollback | Reset => {
@@ -213,7 +221,9 @@ impl Run<'_> {
             .script
             .cancel
             .is_some_and(|cancel| cancel.kind == Cancellation::Connection);
-        let is_late = session.is_rolled_back && self.script.pace == Pace::Slow;
+        let is_late = session.is_rolled_back
+            && (self.script.pace == Pace::Slow || exchange.command == Command::Ping);
+        let is_lost_read = session.is_read(exchange.command) && !self.spares_bystanders();
         // The server keeps such a savepoint without reporting a transaction.
         let is_pinned = session.is_manual && session.savepoint.is_some();
         // The response to an implicit commit is not in the log, and the next server is needed to rebuild any other.
@@ -221,7 +231,7 @@ impl Run<'_> {
             commits && (exchange.command == Command::Begin || self.losses.len() > 1);
         is_killed && self.kill.is_some_and(|kill| kill != KillResult::Missed)
             || !self.losses.is_empty()
-                && (exchange.is_partial || is_late || is_pinned || loses_response)
+                && (exchange.is_partial || is_late || is_lost_read || is_pinned || loses_response)
     }
 
     fn check(&self, session: &mut Session, position: usize, exchange: &Exchange) -> Verdict {
@@ -235,12 +245,28 @@ impl Run<'_> {
                 self.may_close(session, exchange, commits),
                 "the session was closed without a reason",
             )?;
+            let is_resent = matches!(
+                response,
+                Response::Closed | Response::Error { code: 2006, .. }
+            );
+            require(
+                !is_resent
+                    || session.keys.is_empty()
+                        && !session.has_begun
+                        && !(commits && *response == Response::Closed),
+                "a framework would resend a write, or a statement without its transaction",
+            )?;
             if kill != Some(KillResult::Accepted) {
                 session.on_closed(*command, position, response);
             }
             return Ok(());
         }
         match response {
+            Response::Error { code: 1213, .. }
+                if session.is_read(*command) && self.losses.len() == 1 =>
+            {
+                Err("WordPress would take the error for an empty result")
+            }
             Response::Error { code: 1317, .. } => {
                 session.has_results |= session.is_open();
                 require(

@@ -66,14 +66,18 @@ impl LostTransaction {
         now: Instant,
     ) -> Option<LostTransactionResponse> {
         use LostTransactionResponse::{Close, RollbackRequired, RolledBack, StillOpen};
-        use TransactionRole::{Begin, Commit, Independent, Ping, Rollback, Unwind, Work};
+        use TransactionRole::{
+            Begin, Commit, Independent, Ping, Rollback, Savepoint, StatementReset, Work,
+        };
         match (self, role) {
             (Self::None, _) | (_, Rollback | Independent) => None,
             (Self::Reported(_), Work) if !Rule::LostTransactionsAreRefused.holds() => None,
             (Self::CommitFailed, Commit) if !Rule::FailedCommitsStayFailed.holds() => None,
             (_, Commit) => Some(RolledBack),
             (Self::CommitFailed, _) => None,
-            (_, Ping | Unwind) => Some(StillOpen),
+            // The client knows of the rollback, so a reconnect cannot continue its transaction unnoticed.
+            (Self::Reported(_), Ping) => Some(Close),
+            (_, Ping | Savepoint | StatementReset) => Some(StillOpen),
             // `BEGIN` commits an open transaction.
             (Self::Unreported, Begin | Work) | (Self::Pipelined, Work) => Some(RolledBack),
             (_, Begin) => None,
@@ -105,7 +109,7 @@ impl LostTransaction {
 #[cfg(test)]
 mod tests {
     use super::LostTransactionResponse::{Close, RollbackRequired, RolledBack, StillOpen};
-    use super::TransactionRole::{Begin, Commit, Independent, Ping, Rollback, Unwind, Work};
+    use super::TransactionRole::{Begin, Commit, Independent, Ping, Rollback, Savepoint, Work};
     use super::*;
 
     /// Returns the responses to commands that arrive one second apart after a transaction was lost.
@@ -128,7 +132,7 @@ mod tests {
     #[test]
     fn no_work_or_commit_is_sent_before_the_client_ends_the_transaction() {
         const ROLES: [TransactionRole; 7] =
-            [Begin, Commit, Independent, Ping, Rollback, Unwind, Work];
+            [Begin, Commit, Independent, Ping, Rollback, Savepoint, Work];
         for number in 0..7_usize.pow(5) {
             let roles = [0, 1, 2, 3, 4].map(|digit| ROLES[number / 7_usize.pow(digit) % 7]);
             let (mut has_error, mut has_failed_commit) = (false, false);
@@ -150,11 +154,18 @@ mod tests {
     }
 
     #[test]
-    fn only_late_work_closes_the_session() {
+    fn only_late_work_or_a_ping_after_the_error_closes_the_session() {
+        assert_eq!(run(&[Work, Ping]), [RolledBack, Close].map(Some));
         let expected = [StillOpen, StillOpen, RolledBack, RollbackRequired, Close];
-        assert_eq!(run(&[Ping, Unwind, Work, Work, Work]), expected.map(Some));
+        assert_eq!(
+            run(&[Ping, Savepoint, Work, Work, Work]),
+            expected.map(Some)
+        );
         for end in [Begin, Commit, Rollback] {
-            assert_eq!(run(&[Work, Ping, Ping, end, Work]).last(), Some(&None));
+            assert_eq!(
+                run(&[Work, Savepoint, Savepoint, end, Work]).last(),
+                Some(&None)
+            );
         }
     }
 }

@@ -78,6 +78,11 @@ impl SessionStatus {
         self.in_transaction() && self.empty_transaction.is_none()
     }
 
+    /// Returns whether certainly no transaction is open, and the client has no lost one to end.
+    pub(crate) fn is_between_transactions(&self) -> bool {
+        !self.in_transaction() && !self.is_stale() && !self.may_refuse()
+    }
+
     /// Returns whether the client may consider a transaction open that no server has.
     pub(crate) fn is_transaction_lost(&self) -> bool {
         self.lost.is_open()

@@ -25,6 +25,18 @@ impl SessionState {
             && self.analyze(payload).transaction.role == TransactionRole::Work
     }
 
+    /// Returns whether the command in flight is a read outside any transaction that has not been retried. If it
+    /// committed nothing, a framework may send it again on a new connection.
+    pub(crate) fn is_resendable_read(&self) -> bool {
+        let info = self.command.info();
+        let is_query = info.kind.is_query()
+            && info.transaction.commit == StatementCommitBehavior::Transactional;
+        (is_query || info.is_read_only)
+            && self.status.autocommits()
+            && self.status.is_between_transactions()
+            && !self.command.is_retry()
+    }
+
     /// Returns whether the last command can commit anything.
     pub(crate) fn may_commit(&self) -> bool {
         let info = self.command.info();

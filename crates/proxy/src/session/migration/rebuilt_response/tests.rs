@@ -61,17 +61,40 @@ fn counts_only_rows_of_target_table() {
         Some(1)
     );
     type Rows<'r> = &'r [(&'r str, EventType, u8)];
+    const UPSERT: &str = "INSERT INTO t VALUES (1) ON DUPLICATE KEY UPDATE a = 2";
+    const UPSERTS: &str = "INSERT INTO t VALUES (1), (2) ON DUPLICATE KEY UPDATE a = 2";
+    let both: Rows<'_> = &[("t", insert, 1), ("t", update, 1)];
+    let changing: [(&str, Rows<'_>, u64); 5] = [
+        (UPSERT, &[("t", update, 1)], 2),
+        (UPSERTS, both, 3),
+        (
+            "INSERT t SET a = 1 ON DUPLICATE KEY UPDATE a = 2, b = 3",
+            &[("t", update, 1)],
+            2,
+        ),
+        (
+            "REPLACE INTO t VALUES (1)",
+            &[("t", delete, 1), ("t", insert, 1)],
+            2,
+        ),
+        (
+            "REPLACE INTO t VALUES (1)",
+            &[("t", delete, 1), ("t", update, 1)],
+            3,
+        ),
+    ];
+    for (text, rows, expected) in changing {
+        assert_eq!(counted(text, rows), Some(expected), "{text} {rows:?}");
+    }
+    assert_eq!(affected_rows(&parse(UPSERTS), &effects(both), true), None);
     let uncertain: [(&str, Rows<'_>); 7] = [
         ("DELETE FROM v", &[("t", delete, 3)]),
         ("DELETE FROM other.t", &[("t", delete, 3)]),
         ("DELETE FROM t", &[("t", delete, 1), ("t", update, 1)]),
         ("INSERT INTO t VALUES (1)", &[("t", insert, 2)]),
+        ("INSERT INTO t VALUES (1)", &[("t", update, 1)]),
         ("REPLACE INTO t VALUES (1), (2)", &[("t", insert, 2)]),
-        ("REPLACE INTO t VALUES (1)", &[("t", update, 1)]),
-        (
-            "REPLACE INTO t VALUES (1)",
-            &[("t", delete, 1), ("t", insert, 1)],
-        ),
+        (UPSERT, &[("t", update, 2)]),
     ];
     for (text, rows) in uncertain {
         assert_eq!(counted(text, rows), None, "{text} {rows:?}");
@@ -117,5 +140,31 @@ fn distinguishes_generated_from_explicit_ids() {
             _ => None,
         };
         assert_eq!(id, None, "{text} {response}");
+    }
+}
+
+#[test]
+fn upsert_reports_the_new_id_of_the_row_that_it_updated() {
+    let effects = effects(&[("t", EventType::UPDATE_ROWS, 1)]);
+    let auto_increment = AutoIncrementInfo::parse("2 1 0 6964").unwrap();
+    for (text, expected) in [
+        (
+            "INSERT INTO t (id, v) VALUES (?, 9) ON DUPLICATE KEY UPDATE id = 51",
+            Some((51, false)),
+        ),
+        (
+            "INSERT INTO t (v) VALUES (8), (9) ON DUPLICATE KEY UPDATE v = 7",
+            None,
+        ),
+        ("REPLACE INTO t (v) VALUES (9)", Some((51, true))),
+    ] {
+        let AutocommitStatement::Insert(insert) = parse(text) else {
+            panic!("{text}");
+        };
+        assert_eq!(
+            insert_id(&insert, &effects.tables[0], &auto_increment),
+            expected,
+            "{text}"
+        );
     }
 }
