@@ -125,9 +125,10 @@ async fn command_loop(
                     StatementResponse::Error(error) => connection.send_error(&error).await,
                 }
             }
-            Ok(
-                ClientCommand::RegisterReplica(_) | ClientCommand::Ping | ClientCommand::InitDb(_),
-            ) => connection.send_ok().await,
+            Ok(ClientCommand::Ping) => connection.send_ok_payload(&session.ok_payload()).await,
+            Ok(ClientCommand::RegisterReplica(_) | ClientCommand::InitDb(_)) => {
+                connection.send_ok().await
+            }
             // Multi-statements are not supported, so there is no option to change.
             Ok(ClientCommand::Other(COM_SET_OPTION)) => connection.send_ok_payload(&EOF).await,
             Ok(ClientCommand::BinlogDumpGtid(request)) => {
