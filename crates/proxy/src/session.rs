@@ -350,11 +350,10 @@ impl<'s, 'p> ClientSession<'s, 'p> {
 
     /// Offers a command to the replicas. It becomes pending again if the primary must execute it.
     async fn route_read(&mut self, packet: Vec<u8>) -> Result<(), Interrupt> {
-        let left = match &mut self.reads {
+        self.pending = match &mut self.reads {
             Some(reads) => Box::pin(reads.offer(self.relay, packet)).await?,
-            None => Some(packet),
+            None => Some(PendingCommand::new(packet, CommandStage::LeftToPrimary)),
         };
-        self.pending = left.map(|packet| PendingCommand::new(packet, CommandStage::LeftToPrimary));
         Ok(())
     }
 

@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use parking_lot::Mutex;
 use quorate_types::{Epoch, NodeId};
 
-use crate::backend::BackendPrimaryOrReplica;
 use crate::cancellation::{CancelledCommand, CommandStatus};
 
 /// One connection of a session to a server.
@@ -55,7 +54,8 @@ type Entries = BTreeMap<ConnectionKey, Entry>;
 struct Entry {
     session: Arc<SessionIdentity>,
     user: String,
-    served_by: BackendPrimaryOrReplica,
+    /// The epoch in which the server is the primary, if the session uses it as such.
+    epoch: Option<Epoch>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -87,14 +87,15 @@ impl SessionDirectory {
         &self,
         session: &Arc<SessionIdentity>,
         user: &str,
-        served_by: BackendPrimaryOrReplica,
+        node: NodeId,
+        epoch: Option<Epoch>,
         connection_id: u32,
     ) -> ConnectionListing {
-        let key = (session.id, served_by.node(), connection_id);
+        let key = (session.id, node, connection_id);
         let entry = Entry {
             session: session.clone(),
             user: user.to_owned(),
-            served_by,
+            epoch,
         };
         self.0.lock().insert(key, entry);
         ConnectionListing(self.clone(), key)
@@ -143,8 +144,7 @@ impl SessionDirectory {
     /// Returns whether a session has a command, and has yet to leave the primary of an epoch before `epoch`.
     pub(crate) fn is_migrating_to(&self, session_id: u32, epoch: Epoch) -> bool {
         of_session(&self.0.lock(), session_id).any(|one| {
-            matches!(one.served_by, BackendPrimaryOrReplica::Primary(own) if own < epoch)
-                && one.session.command.number().is_some()
+            one.epoch.is_some_and(|own| own < epoch) && one.session.command.number().is_some()
         })
     }
 }

@@ -10,10 +10,10 @@ use quorate_tests::{
 use super::raw_session::{RawSession, StatementResult};
 use crate::BINARY;
 
-const TIMEOUT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const ROWS: u32 = 150_000;
 /// Changes all rows, and then waits at the last one, so that the rollback takes seconds.
-const MISTAKE: &str = "UPDATE goods SET price = 0 ORDER BY id";
+const MISTAKE: &str = "UPDATE goods FORCE INDEX (PRIMARY) SET price = 0";
 const ER_QUERY_INTERRUPTED: u16 = 1317;
 
 /// The way in which the `KILL` reaches mysqld.

@@ -101,7 +101,8 @@ async fn start(name: &str, witness: Option<u64>) -> (Cluster, TempDir) {
         "CREATE TABLE app.counters (id INT PRIMARY KEY, n INT)",
         "INSERT INTO app.counters VALUES (0, 0)",
     ];
-    cluster.node(primary).root().await.run_all(&setup).await;
+    // Without TLS, the nodes learn the password only from a login that mysqld has not cached yet.
+    cluster.connect(primary).await.run_all(&setup).await;
     (cluster, dir)
 }
 

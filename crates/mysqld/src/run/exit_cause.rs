@@ -5,8 +5,9 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::path::Path;
 
 use crate::host::ExitCause;
-use crate::run::start_error::READY_MESSAGE_CODE;
 
+/// The code of mysqld's "ready for connections" message. If it was logged, the startup succeeded.
+pub(super) const READY_MESSAGE_CODE: &str = "[MY-010931]";
 /// The length of the log's end that is searched. A report quotes the query, which can make it longer than this.
 const LOG_TAIL_BYTES: u64 = 1 << 20;
 /// Follows the time in the first line of a crash report.

@@ -2,11 +2,10 @@
 
 use crate::child::short_lived_command;
 use crate::host::DatadirOrProcessError;
+use crate::run::exit_cause::READY_MESSAGE_CODE;
 use crate::run::local_host::{LocalMysqldManager, io_error};
 use crate::settings::MysqldSettings;
 
-/// The code of mysqld's "ready for connections" message. If it was logged, the startup succeeded.
-pub(super) const READY_MESSAGE_CODE: &str = "[MY-010931]";
 /// The code of "Aborting", which gives no reason.
 const ABORT_MESSAGE_CODE: &str = "[MY-010119]";
 /// The maximum number of log bytes to search. A startup error appears within the first lines.

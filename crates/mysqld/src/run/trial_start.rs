@@ -9,8 +9,9 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 
 use crate::child::{path_option, short_lived_command};
 use crate::install::seed::prepare_seed_with;
+use crate::run::exit_cause::READY_MESSAGE_CODE;
 use crate::run::local_host::{LocalMysqldManager, LocalMysqldOptions};
-use crate::run::start_error::{READY_MESSAGE_CODE, first_error};
+use crate::run::start_error::first_error;
 use crate::settings::MysqldSettings;
 use crate::settings::options::variable_name;
 

@@ -135,10 +135,9 @@ pub(super) fn insert_id(
         AutoIncrementValue::Explicit => false,
         AutoIncrementValue::Unknown => return None,
     };
-    Some((
-        table.first_insert_id(column, auto_increment.is_unsigned)?,
-        is_generated,
-    ))
+    let id = table.first_insert_id(column, auto_increment.is_unsigned)?;
+    // `NO_AUTO_VALUE_ON_ZERO` stores a 0.
+    Some((id, is_generated && id != 0))
 }
 
 /// Sets `LAST_INSERT_ID()` on the server. Returns `None` if that fails.

@@ -25,17 +25,18 @@ pub(super) async fn close(mut relay: SessionRelay<'_>, reason: CloseReason) {
     if reason.is_server_loss() && is_idle && state.status.is_between_transactions() {
         return close_after_idle_loss(client, framing, &text).await;
     }
+    let is_cancelled = tracker.identity.command.cancellation().is_some();
     let is_lost_read = reason.is_server_loss()
         && !is_idle
         && state.is_resendable_read()
         && !may_have_committed
-        && tracker.identity.command.cancellation().is_none()
+        && !is_cancelled
         && !tracker.has_left_stale_replica;
     let retry = match state.is_pdo_commit() {
         _ if is_lost_read => return,
         true => AutomaticRetry::Harmless,
         // A statement that has lost two servers may be the cause.
-        false if !is_idle && state.command.is_retry() => AutomaticRetry::Harmful,
+        false if !is_idle && (is_cancelled || state.command.is_retry()) => AutomaticRetry::Harmful,
         false => reason.automatic_retry(may_have_committed),
     };
     close_with_error(client, framing, &text, retry).await;

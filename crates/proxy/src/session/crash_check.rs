@@ -5,8 +5,11 @@
 
 use std::time::Duration;
 
+use futures_util::FutureExt;
+use quorate_net::BoxIo;
 use quorate_types::{ClusterView, NodeId, Role};
 use quorate_wire::v1::LastExitReply;
+use tokio::io::AsyncReadExt;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::backend::proxy::Proxy;
@@ -27,8 +30,10 @@ const HEALTHY_SERVERS_MIN: usize = 2;
 enum LossKind {
     /// The server still responds, or is being shut down on request.
     Survived,
-    /// The server's node fell silent too.
+    /// The server's node fell silent too, and so did the connection.
     Machine,
+    /// The node fell silent, but the connection was closed, as when a container is killed.
+    Node,
     /// mysqld alone has exited.
     Process(LastExitReply),
     Unknown,
@@ -44,7 +49,8 @@ pub(super) struct ServerLoss {
 
 impl ServerLoss {
     /// Call this as soon as the server is lost, because one that has been restarted looks as if it had survived.
-    pub(super) async fn examine(proxy: &Proxy, node: NodeId) -> Self {
+    /// The connection to it cannot be used afterwards.
+    pub(super) async fn examine(proxy: &Proxy, node: NodeId, connection: &mut BoxIo) -> Self {
         let lost_at = Instant::now();
         let reported = async {
             match proxy.parts.accounts.server_survived(node).await {
@@ -60,7 +66,10 @@ impl ServerLoss {
         let (kind, heard_at) = tokio::select! {
             biased;
             Some(kind) = reported => (kind, lost_at),
-            Some(heard_at) = silent => (LossKind::Machine, heard_at),
+            Some(heard_at) = silent => match connection.read_u8().now_or_never() {
+                None => (LossKind::Machine, heard_at),
+                Some(_) => (LossKind::Node, heard_at),
+            },
             else => (LossKind::Unknown, lost_at),
         };
         Self {
@@ -72,15 +81,19 @@ impl ServerLoss {
 
     /// Returns whether the statement that was sent on a connection of the lost server may go to another server now.
     pub(super) fn allows_retry(&self, proxy: &Proxy, connection_id: u32, sent_at: Instant) -> bool {
+        let has_spare = || {
+            other_healthy_servers(&proxy.parts.role.view().borrow(), self.node)
+                >= HEALTHY_SERVERS_MIN
+        };
         let is_bystander = match &self.kind {
             LossKind::Survived => return true,
             LossKind::Unknown => false,
             LossKind::Machine => true,
+            LossKind::Node => has_spare(),
             LossKind::Process(exit) => {
                 let crashed = &exit.crashed_connections;
                 (exit.was_killed || !crashed.is_empty() && !crashed.contains(&connection_id))
-                    && other_healthy_servers(&proxy.parts.role.view().borrow(), self.node)
-                        >= HEALTHY_SERVERS_MIN
+                    && has_spare()
             }
         };
         is_bystander
@@ -150,6 +163,8 @@ mod tests {
             (LossKind::Machine, 900, 1, false, true),
             (LossKind::Machine, 1100, 2, false, false),
             (LossKind::Machine, 0, 2, true, false),
+            (LossKind::Node, 0, 2, false, true),
+            (LossKind::Node, 0, 1, false, false),
             (exit(true, &[]), 900, 2, false, true),
             (exit(true, &[]), 1100, 2, false, false),
             (exit(true, &[]), 0, 1, false, false),

@@ -147,8 +147,10 @@ impl<'a> Migration<'a> {
         };
         let is_retryable = needs_log && retry::retryable_command(state).is_some();
         let may_be_cause = is_retryable && !retry::cannot_crash_server(state);
-        let loss =
-            OptionFuture::from(may_be_cause.then(|| ServerLoss::examine(self.proxy, lost.node())));
+        let loss = OptionFuture::from(
+            may_be_cause
+                .then(|| ServerLoss::examine(self.proxy, lost.node(), &mut relay.server.io)),
+        );
         let expects_command = pending.is_none() && relay.tracker.framing.is_between_commands();
         let (client, waiting) = (&mut relay.client, &mut relay.waiting);
         let client_closed = async {

@@ -62,7 +62,7 @@ impl<'a> ReadRouter<'a> {
         &mut self,
         relay: &mut SessionRelay<'_>,
         mut command: Vec<u8>,
-    ) -> Result<Option<Vec<u8>>, CloseReason> {
+    ) -> Result<Option<PendingCommand>, CloseReason> {
         // The client may have requested an invalid freshness level.
         if let Some(Err(error)) = relay.port.freshness().map(|level| level.requested()) {
             let text = format!("Quorate: {error}. Reconnect to continue.");
@@ -93,13 +93,17 @@ impl<'a> ReadRouter<'a> {
             }
             ReplicaReadOutcome::Declined => {}
             ReplicaReadOutcome::Failed => proxy.parts.metrics.record_read("primary"),
-            ReplicaReadOutcome::Unavailable => {
+            ReplicaReadOutcome::Unavailable | ReplicaReadOutcome::Interrupted => {
                 self.replicas.back_off();
                 proxy.parts.metrics.record_read("primary");
             }
         }
         self.prepare_for_primary(relay, &command).await;
-        Ok(Some(command))
+        let stage = match outcome {
+            ReplicaReadOutcome::Interrupted => CommandStage::LeftByLostReplica,
+            _ => CommandStage::LeftToPrimary,
+        };
+        Ok(Some(PendingCommand::new(command, stage)))
     }
 
     /// Closes the replica connection if its node shuts down or is unhealthy, because a restarted server would reuse its
@@ -129,7 +133,11 @@ impl<'a> ReadRouter<'a> {
         if !relay.tracker.framing.is_between_commands() || is_serving(relay.proxy, lost).await {
             return Ok(());
         }
-        while !is_replaced(&route.borrow_and_update()) {
+        let is_for_replicas =
+            |command: &PendingCommand| command.stage != CommandStage::LeftByLostReplica;
+        while !is_replaced(&route.borrow_and_update())
+            && pending.as_ref().is_none_or(is_for_replicas)
+        {
             let command = match pending.take() {
                 Some(command) => command.packet,
                 None => {
@@ -143,8 +151,9 @@ impl<'a> ReadRouter<'a> {
                 }
             };
             relay.waiting.delay(&command, &relay.tracker.state);
-            if let Some(command) = self.offer(relay, command).await? {
-                *pending = Some(PendingCommand::new(command, CommandStage::New));
+            if let Some(mut command) = self.offer(relay, command).await? {
+                command.on_delay();
+                *pending = Some(command);
                 break;
             }
             relay.waiting.end();

@@ -10,7 +10,7 @@ use tokio::io::AsyncWriteExt;
 use super::binlog_dump::parse_gtid;
 use super::client::ClientConnection;
 use super::error::{CloseReason, Interrupt, MigrationError, UnmigratableSessionState};
-use super::route::{Delivery, PendingCommand};
+use super::route::{CommandStage, Delivery, PendingCommand};
 use super::server::BackendSession;
 use super::state::SessionState;
 use super::statement_ids::is_connection_error;
@@ -174,6 +174,9 @@ impl<'p> SessionRelay<'p> {
     pub(super) fn record(&mut self, command: &PendingCommand) {
         if !command.is_retry() {
             self.tracker.on_sent_to_server(&command.packet);
+        }
+        if command.stage == CommandStage::LeftByLostReplica {
+            self.tracker.state.command.mark_retried();
         }
     }
 

@@ -106,6 +106,8 @@ pub(super) enum CommandStage {
     New,
     /// The read router has left the command to the primary.
     LeftToPrimary,
+    /// The command was running on a replica that was lost, so sending it to the primary is its one retry.
+    LeftByLostReplica,
     /// The command was already sent to a lost server, and the tracker has recorded it. It goes to
     /// the primary, because it must not be recorded twice.
     Retry,

@@ -98,7 +98,11 @@ impl BackendSession {
         (self.connection_id, self.capabilities) = (connection_id, account.login.capabilities);
         let (directory, user) = (&proxy.migration.directory, &account.login.user);
         self.route = Some(proxy.route.subscribe());
-        self.listing = Some(directory.list(&account.session, user, self.served_by, connection_id));
+        let (node, epoch) = match self.served_by {
+            BackendPrimaryOrReplica::Primary(epoch) => (self.served_by.node(), Some(epoch)),
+            BackendPrimaryOrReplica::Replica(node) => (node, None),
+        };
+        self.listing = Some(directory.list(&account.session, user, node, epoch, connection_id));
     }
 
     /// Closes the connection after an exchange was dropped, so that every later one fails.

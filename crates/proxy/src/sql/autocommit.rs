@@ -248,9 +248,8 @@ fn classify_value(value: &[SqlToken<'_>]) -> AutoIncrementValue {
     match value {
         [SqlToken::Number(b"0")] => AutoIncrementValue::Generated,
         [word] if word.is_any(&["null", "default"]) => AutoIncrementValue::Generated,
-        [SqlToken::Number(number)] | [SqlToken::Symbol(b'-'), SqlToken::Number(number)]
-            if number.iter().all(u8::is_ascii_digit) =>
-        {
+        // Without strict mode, a negative number becomes 0 in an unsigned column.
+        [SqlToken::Number(number @ [b'1'..=b'9', ..])] if number.iter().all(u8::is_ascii_digit) => {
             AutoIncrementValue::Explicit
         }
         _ => AutoIncrementValue::Unknown,

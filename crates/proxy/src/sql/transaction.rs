@@ -59,6 +59,7 @@ pub(crate) struct TransactionEffect {
     pub(crate) sets_autocommit: bool,
     pub(crate) sets_access_mode: bool,
     pub(crate) may_set_savepoint: bool,
+    has_several_statements: bool,
 }
 
 impl TransactionEffect {
@@ -155,7 +156,13 @@ impl TransactionEffect {
             sets_autocommit: self.sets_autocommit || next.sets_autocommit,
             sets_access_mode: self.sets_access_mode || next.sets_access_mode,
             may_set_savepoint: self.may_set_savepoint || next.may_set_savepoint,
+            has_several_statements: true,
         }
+    }
+
+    /// Returns whether the command may do more than begin or end a transaction or a nested block.
+    pub(crate) fn may_work(self) -> bool {
+        self.role == TransactionRole::Work || self.has_several_statements
     }
 
     /// Returns the effect of the command if no server gets it. Only the client's intent remains.
@@ -212,6 +219,8 @@ mod tests {
                 (role, is_open),
                 "{text}"
             );
+            let has_work = role == Work || text.contains("; ");
+            assert_eq!(effect.may_work(), has_work, "{text}");
         }
     }
 }

@@ -14,7 +14,8 @@ mod throughput;
 
 /// The start of an ERR payload with code 1053. The next constant has code 2013.
 const REJECTED_PREFIX: [u8; 3] = [0xff, 0x1d, 0x04];
-const LOST_PREFIX: [u8; 3] = [0xff, 0xdd, 0x07];
+const SERVER_GONE: u16 = 2006;
+const SERVER_LOST: u16 = 2013;
 
 async fn cluster() -> TestCluster {
     TestCluster::start(3, ProxySettings::default()).await
@@ -37,11 +38,10 @@ async fn with_replicas(node2_sessions: u64, node3_sessions: u64) -> TestCluster 
     cluster
 }
 
-/// Checks that the bytes are a "lost connection" ERR packet with this sequence ID, and returns its
-/// message.
-fn lost_connection_message(bytes: &[u8], sequence: u8) -> String {
-    assert_eq!(bytes[3], sequence, "{bytes:?}");
-    assert_eq!(bytes[4..7], LOST_PREFIX);
+/// Checks that the bytes are a "lost connection" ERR packet with this code, and returns its message.
+fn lost_connection_message(bytes: &[u8], code: u16) -> String {
+    assert_eq!(bytes[3..5], [1, 0xff], "{bytes:?}");
+    assert_eq!(bytes[5..7], code.to_le_bytes());
     assert_eq!(&bytes[7..13], b"#08S01");
     assert_eq!(
         usize::from(bytes[0]) | usize::from(bytes[1]) << 8,
@@ -133,7 +133,7 @@ async fn closes_session_with_error_on_primary_change() {
     // The old primary is partitioned away: its gate stays open, and only the view changes.
     let start = Instant::now();
     cluster.make_primary(3, 6);
-    let text = lost_connection_message(&client.read_to_end().await, 1);
+    let text = lost_connection_message(&client.read_to_end().await, SERVER_LOST);
     assert!(text.contains("may or may not have happened"), "{text}");
     assert_eq!(start.elapsed(), Duration::ZERO);
     let proxy = &cluster.node(1).proxy;
@@ -146,7 +146,7 @@ async fn closes_session_with_error_when_gate_closes() {
     let mut client = cluster.read_write(1).await;
     log_in(&mut client, 0).await;
     cluster.node(2).role.set_open_epoch(None);
-    let text = lost_connection_message(&client.read_to_end().await, 1);
+    let text = lost_connection_message(&client.read_to_end().await, SERVER_GONE);
     assert!(text.contains("lost its lease"), "{text}");
 }
 
@@ -173,7 +173,7 @@ async fn closes_without_error_for_mariadb_client() {
     }
     cluster.make_primary(3, 6);
     assert_eq!(clients[0].read_to_end().await, b"");
-    lost_connection_message(&clients[1].read_to_end().await, 1);
+    lost_connection_message(&clients[1].read_to_end().await, SERVER_GONE);
 }
 
 /// Covers threat A33.
@@ -255,7 +255,7 @@ async fn prefers_local_replica_until_it_lags() {
 
     let start = Instant::now();
     cluster.make_replica(2, 1_000_000, 7);
-    let text = lost_connection_message(&client.read_to_end().await, 1);
+    let text = lost_connection_message(&client.read_to_end().await, SERVER_GONE);
     assert!(text.contains("unhealthy"), "{text}");
     assert_eq!(start.elapsed(), Duration::ZERO);
     assert_eq!(cluster.read_only(2).await.read_greeting_node().await, 3);

@@ -46,8 +46,10 @@ pub(super) enum ReplicaReadOutcome {
     Declined,
     /// The replica returned an error, which was not forwarded to the client.
     Failed,
-    /// The connection is lost, and not because of this read.
+    /// The connection was lost before this read.
     Unavailable,
+    /// The connection was lost during this read, which may be retried.
+    Interrupted,
 }
 
 /// A connection to a replica that mirrors the settings of the client's session on the primary.
@@ -227,9 +229,9 @@ impl ReplicaSession {
             let offset = buffered.len();
             let read = self.read_response(proxy, &mut buffered);
             if keepalive.during(proxy, &mut relay.server, read).await == 0 {
-                let loss = ServerLoss::examine(proxy, node).await;
+                let loss = ServerLoss::examine(proxy, node, &mut self.server.io).await;
                 return match loss.allows_retry(proxy, self.server.connection_id, sent_at) {
-                    true => Ok(ReplicaReadOutcome::Unavailable),
+                    true => Ok(ReplicaReadOutcome::Interrupted),
                     false => Err(CloseReason::REPLICA_READ_LOST),
                 };
             }

@@ -22,7 +22,7 @@ impl SessionState {
     /// Returns whether `KILL QUERY` fails a command. Transaction control is too quick for that on a plain server.
     pub(crate) fn is_cancellable(&self, payload: &[u8]) -> bool {
         matches!(payload, [COM_QUERY | COM_STMT_EXECUTE, ..])
-            && self.analyze(payload).transaction.role == TransactionRole::Work
+            && self.analyze(payload).transaction.may_work()
     }
 
     /// Returns whether the command in flight is a read outside any transaction that has not been retried. If it

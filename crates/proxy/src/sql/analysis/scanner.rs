@@ -97,8 +97,12 @@ impl<'t> TokenScanner<'t> {
             _ => {}
         }
         let is_argument = last == Some(SqlToken::Symbol(b'(')) && token != SqlToken::Symbol(b')');
-        self.info.sets_insert_id |=
-            is_argument && before.is_some_and(|function| function.is_word("last_insert_id"));
+        self.info.sets_insert_id |= is_argument
+            && matches!(
+                before,
+                Some(SqlToken::Word(name) | SqlToken::Quoted([b'`' | b'"', name @ .., _]))
+                    if name.eq_ignore_ascii_case(b"last_insert_id")
+            );
         self.in_into_list = match token {
             SqlToken::Variable(_) | SqlToken::Symbol(b',') => self.in_into_list,
             _ => token.is_word("into"),

@@ -115,10 +115,10 @@ fn parses_insert_columns_and_values() {
         |names: &[&str]| Some(names.iter().map(|name| name.as_bytes().to_vec()).collect());
     for (text, names, values, may_update) in [
         (
-            "INSERT INTO t VALUES (NULL, 5, -5, f(1, 2), 0, ?)",
+            "INSERT INTO t VALUES (NULL, 5, -5, f(1, 2), 0, 00, ?)",
             None,
             SingleRow(vec![
-                Generated, Explicit, Explicit, Unknown, Generated, Unknown,
+                Generated, Explicit, Unknown, Unknown, Generated, Unknown, Unknown,
             ]),
             false,
         ),
