@@ -126,17 +126,31 @@ pub(crate) async fn django() -> Command {
     Command::new(python_with("django", &["Django==5.2.20", "PyMySQL==1.2.4"], "django").await)
 }
 
+pub(crate) async fn peewee() -> Command {
+    Command::new(python_with("peewee", &["peewee==4.5.5", "PyMySQL==1.2.4"], "peewee").await)
+}
+
 pub(crate) async fn laravel() -> Command {
-    let tree = debian_packages(
-        "laravel",
-        &["php-cli", "php-mysql", "php-illuminate-database"],
-    )
-    .await;
-    let mut php = php_with(&tree, "mbstring");
-    php.arg("-d").arg(format!(
-        "include_path={}/usr/share/php",
-        tree.root().display()
-    ));
+    php_with_framework("laravel", "php-illuminate-database", "mbstring").await
+}
+
+pub(crate) async fn doctrine() -> Command {
+    php_with_framework("doctrine", "php-doctrine-dbal", "ctype").await
+}
+
+/// The package depends on a web server, which is unpacked with it and never started.
+pub(crate) async fn wordpress() -> Command {
+    php_with_framework("wordpress", "wordpress", "mysqli").await
+}
+
+/// Returns PHP with the Debian package `package` in its include path. Debian puts libraries into
+/// `usr/share/php`, and an application into `usr/share/<name>`.
+async fn php_with_framework(name: &str, package: &str, extension: &str) -> Command {
+    let tree = debian_packages(name, &["php-cli", "php-mysql", package]).await;
+    let share = tree.root().join("usr/share");
+    let mut php = php_with(&tree, extension);
+    php.arg("-d")
+        .arg(format!("include_path={0}/php:{0}/{name}", share.display()));
     php
 }
 

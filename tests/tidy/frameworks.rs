@@ -3,13 +3,15 @@
 use crate::assert_no_violations;
 use crate::markdown::read_file;
 
-const PROGRAMS: [&str; 6] = [
+const PROGRAMS: [&str; 8] = [
     "Bank.java",
     "bank.go",
     "bank.js",
     "bank.php",
     "bank.py",
     "bank.rb",
+    "bank_doctrine.php",
+    "bank_wordpress.php",
 ];
 
 fn without_indentation(code: &str) -> String {

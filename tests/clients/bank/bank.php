@@ -7,31 +7,7 @@ use Illuminate\Database\DetectsLostConnections;
 
 ini_set('display_errors', 'stderr');
 require 'Illuminate/Database/autoload.php';
-
-final class Request
-{
-    public readonly int $id;
-    public readonly int $attempts;
-    private string $pause;
-
-    public function __construct(string $line)
-    {
-        [$id, $this->pause, $retry] = explode(' ', trim($line));
-        $this->id = (int) $id;
-        $this->attempts = $retry === 'retry' ? 3 : 1;
-    }
-
-    public function pauseAt(string ...$points): void
-    {
-        if (in_array($this->pause, $points, true)) {
-            $this->pause = 'none';
-            echo "paused\n";
-            if (fgets(STDIN) === false) {
-                exit(0);
-            }
-        }
-    }
-}
+require __DIR__ . '/request.php';
 
 /** The check by which Illuminate\Queue\Worker decides to exit, so that its supervisor restarts it. */
 final class LostConnectionDetector

@@ -1,4 +1,4 @@
-"""The bank in Django and SQLAlchemy. See README.md for the protocol."""
+"""The bank in Django, SQLAlchemy and peewee. See README.md for the protocol."""
 
 from __future__ import annotations
 
@@ -19,6 +19,9 @@ if FRAMEWORK == "django":
     import django.db.transaction
 elif FRAMEWORK == "sqlalchemy":
     import sqlalchemy
+elif FRAMEWORK == "peewee":
+    import peewee
+    import playhouse.shortcuts
 
 Execute = Callable[[str, tuple[int, ...]], object]
 
@@ -42,6 +45,16 @@ def sqlalchemy_transaction(
                 return work(connection)
         except sqlalchemy.exc.OperationalError as error:
             if error.orig.args[0] != 1213 or attempt == attempts:
+                raise
+
+
+def peewee_transaction(db: peewee.Database, work: Callable[[], None], attempts: int = 3) -> None:
+    for attempt in range(1, attempts + 1):
+        try:
+            with db.atomic():
+                return work()
+        except peewee.OperationalError as error:
+            if error.args[0] != 1213 or attempt == attempts:
                 raise
 
 
@@ -129,10 +142,33 @@ class SqlAlchemyBank:
             )
 
 
+class PeeweeBank:
+    def __init__(self) -> None:
+        class ReconnectingDatabase(playhouse.shortcuts.ReconnectMixin, peewee.MySQLDatabase):
+            """Resends a statement outside a transaction after error 2006 or 2013."""
+
+        database = ReconnectingDatabase if STYLE == "autocommit" else peewee.MySQLDatabase
+        self.db = database("app", host="127.0.0.1", port=int(PORT), user="app", password="app", **TLS)
+        self.db.execute_sql("SELECT 1")
+
+    def serve(self, request: Request) -> None:
+        db = self.db
+        try:
+            db.connect(reuse_if_open=True)
+            if STYLE == "autocommit":
+                deposit(request, db.execute_sql)
+            else:
+                peewee_transaction(db, lambda: transfer(request, db.execute_sql, db.atomic), request.attempts)
+        except Exception:
+            db.close()
+            raise
+
+
 def main() -> None:
-    if FRAMEWORK not in ("django", "sqlalchemy") or STYLE not in ("sequential", "nested", "autocommit"):
+    banks = {"django": DjangoBank, "sqlalchemy": SqlAlchemyBank, "peewee": PeeweeBank}
+    if FRAMEWORK not in banks or STYLE not in ("sequential", "nested", "autocommit"):
         sys.exit(f"unsupported framework or style: {FRAMEWORK} {STYLE}")
-    bank = DjangoBank() if FRAMEWORK == "django" else SqlAlchemyBank()
+    bank = banks[FRAMEWORK]()
     print("ready", flush=True)
     for line in sys.stdin:
         request = Request(line)

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use quorate_tests::{ClientScript, npm_install};
 
-use crate::runtimes::{connector_j, django, laravel, runtime};
+use crate::runtimes::{connector_j, django, doctrine, laravel, peewee, runtime, wordpress};
 
 /// Each framework, its program, and its styles besides `sequential` and `autocommit`.
 const FRAMEWORKS: &[(&str, &str, &[&str])] = &[
@@ -18,8 +18,11 @@ const FRAMEWORKS: &[(&str, &str, &[&str])] = &[
     ("typeorm", "bank.js", &["concurrent", "nested"]),
     ("mariadb", "bank.js", &["concurrent", "ping"]),
     ("laravel", "bank.php", &["nested", "worker", "attempts"]),
+    ("doctrine", "bank_doctrine.php", &["nested"]),
+    ("wordpress", "bank_wordpress.php", &[]),
     ("django", "bank.py", &["nested"]),
     ("sqlalchemy", "bank.py", &["nested"]),
+    ("peewee", "bank.py", &["nested"]),
     ("rails", "bank.rb", &["nested"]),
     ("mariadb", "Bank.java", &["nested"]),
     ("mysql", "Bank.java", &["nested"]),
@@ -62,7 +65,10 @@ impl BankCase {
         match (self.program, self.framework) {
             ("bank.js", _) => node().await,
             ("bank.php", _) => laravel().await,
+            ("bank_doctrine.php", _) => doctrine().await,
+            ("bank_wordpress.php", _) => wordpress().await,
             ("bank.py", "django") => django().await,
+            ("bank.py", "peewee") => peewee().await,
             ("bank.py", _) => runtime("python").await,
             ("bank.rb", _) => runtime("ruby").await,
             ("Bank.java", _) => connector_j().await,
