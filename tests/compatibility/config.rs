@@ -1,5 +1,5 @@
-//! Checks that the released keys and values of the node config, the secrets file and the
-//! `quorate follow` config files are still accepted.
+//! Checks that the released keys and values of the node config, the secrets file, `proxy.toml`
+//! and the `quorate follow` config files are still accepted.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
@@ -103,4 +103,23 @@ fn released_follow_files_are_accepted() {
     };
     assert!(!is_accepted("cluster.address = '127.0.0.1:1'; unknown = 1"));
     ReleasedList::load("config-follow.txt").assert_all(is_accepted);
+}
+
+/// The certificate does not exist, so `quorate proxy` exits before it connects to a node. Its error
+/// names the config file only if that was rejected.
+#[test]
+fn released_proxy_config_is_accepted() {
+    const REQUIRED: &str = "cert = 'absent.pem'; key = 'absent.pem'; nodes.1 = '127.0.0.1:1'";
+    let dir = tempfile::tempdir().expect("create a directory");
+    let is_accepted = |entry: &str| {
+        let config = to_toml(&format!("{REQUIRED}; {entry}"));
+        write_private(&dir.path().join("proxy.toml"), &config);
+        let args = ["proxy", "--config", "proxy.toml"];
+        let output = Command::new(BINARY).args(args).current_dir(&dir).output();
+        !String::from_utf8_lossy(&output.expect("run quorate").stderr).contains("proxy.toml")
+    };
+    assert!(!is_accepted(
+        "listen.read_write = '127.0.0.1:0'; unknown = 1"
+    ));
+    ReleasedList::load("config-proxy.txt").assert_all(is_accepted);
 }

@@ -8,12 +8,13 @@ use quorate_tests::{ReleasedList, path_exists};
 use crate::BINARY;
 
 /// The host names only end up in certificates and configuration files; nothing connects to them.
-const COMMANDS: [&str; 5] = [
+const COMMANDS: [&str; 6] = [
     "certs --out certs --nodes db1,db2,db3",
     "certs --out certs --add monitoring --add admin=alice",
     "init --out init --hosts db1,db2,db3 --prometheus",
     "manual --out manual",
     "passwords new --out init",
+    "add-proxy web --out init",
 ];
 
 #[test]

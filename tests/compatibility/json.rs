@@ -7,9 +7,10 @@
 use quorate_node::http::{ChartSample, HistoryEvent, HistoryEventKind, HistoryJson};
 use quorate_tests::{JsonDocuments, ReleasedList, healthy_view, status_output};
 use quorate_types::{
-    ClusterView, DiscardedTransactions, FollowStatus, NodeId, NodeView, OutdatedNode, Role,
-    SchemaChangeProgress,
+    ClusterView, DiscardedTransactions, FollowStatus, NodeId, NodeView, NodeWarning, OutdatedNode,
+    Role, SchemaChangeProgress,
 };
+use quorate_wire::status_json::{FailoverJson, StatusJson};
 
 use crate::BINARY;
 
@@ -36,9 +37,14 @@ fn view_with_all_fields() -> ClusterView {
         node.message = text();
         node.host = text();
         node.commit_us = 1;
+        node.server_version = text();
         node.service.connections_max = 1;
         node.service.disk_free_bytes = Some(1);
         node.service.disk_sync_us = 1;
+        node.service.warnings.push(NodeWarning {
+            kind: text(),
+            text: text(),
+        });
         node.differs.push(text());
         node.computed_late = text();
         node.bound_sessions.insert(text(), 1);
@@ -62,6 +68,19 @@ fn view_with_all_fields() -> ClusterView {
     view
 }
 
+/// The last failover is not part of the cluster state, so the mock node cannot report it.
+fn status_with_last_failover() -> StatusJson {
+    StatusJson {
+        last_failover: Some(FailoverJson {
+            at_ms: 1,
+            what: text(),
+            cause: Some(text()),
+            write_pause_ms: Some(1),
+        }),
+        ..StatusJson::default()
+    }
+}
+
 fn history_with_all_fields() -> HistoryJson {
     let kinds = [
         HistoryEventKind::Start,
@@ -74,9 +93,9 @@ fn history_with_all_fields() -> HistoryJson {
         HistoryEventKind::Note,
     ];
     let event = |kind| HistoryEvent {
-        epoch: None,
-        cause: None,
-        write_pause_ms: None,
+        epoch: Some(text()),
+        cause: Some(text()),
+        write_pause_ms: Some(1),
         at_ms: 1,
         kind,
         node: Some(1),
@@ -103,6 +122,8 @@ async fn released_json_fields_are_serialized() {
     for view in [view_with_all_fields(), ClusterView::default()] {
         documents.add("status", &status_output(BINARY, &view, &["--json"]).await);
     }
+    let status = serde_json::to_string(&status_with_last_failover());
+    documents.add("status", &status.expect("serialize the status"));
     let history = serde_json::to_string(&history_with_all_fields());
     documents.add("history", &history.expect("serialize the history"));
     ReleasedList::load("json-all-fields.txt").assert_all(|entry| documents.contains(entry));

@@ -27,6 +27,8 @@ impl Release {
     pub const FB3F357D: Self = Self::new("fb3f357d", "0.2.0");
     /// Added apply level 5 and the copy of backups in an object store.
     pub const V0_3_0: Self = Self::new("45675700", "0.3.0");
+    /// Added `quorate.synced-gtids`, `quorate history`, `proxy.toml` and `members.txt`.
+    pub const V0_4_0: Self = Self::new("874ebe05", "0.4.0");
 
     const fn new(commit: &'static str, version: &'static str) -> Self {
         Self { commit, version }

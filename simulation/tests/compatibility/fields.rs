@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_simulation::{
-    Clock, Honesty, Rare, Setup, Violation, chaos, history, model, mutation, mysqld, report, run,
-    scenarios,
+    Clock, Honesty, Rare, Setup, Violation, chaos, deployment, history, model, mutation, mysqld,
+    report, run, scenarios,
 };
 use quorate_types::{Gtid, GtidSet, NodeId, Rule};
 
@@ -197,3 +197,5 @@ has_fields!(Setup {
     distance: Duration,
     keeps_sessions: bool,
 });
+
+has_fields!(deployment::DeploymentRun { seed: u64 });

@@ -1,9 +1,11 @@
 //! The released functions, methods and constants with their signatures. The check is that this file compiles.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::time::Duration;
 
 use quorate_node::Probe;
+use quorate_simulation::deployment::{Deployment, DeploymentFileError, DeploymentRun};
 use quorate_simulation::{
     Cluster, Random, Rare, Setup, Violation, chaos, history, model, mutation, mysqld, replacement,
     report, run, scenarios,
@@ -157,3 +159,10 @@ const _: mysqld::LargeServerTimes = mysqld::LargeServerTimes {
     shutdown: Duration::ZERO,
 };
 const _: &[scenarios::Scenario] = scenarios::LONG_SCENARIOS;
+
+// The names that 0.4.0 added.
+const _: fn(&Path) -> Result<Deployment, DeploymentFileError> = Deployment::load;
+const _: fn(&Deployment, u64) -> (DeploymentRun, Vec<String>) = Deployment::run;
+const _: fn(&Deployment, &DeploymentRun) -> Vec<String> = Deployment::failures;
+const _: fn(&Deployment) -> String = Deployment::describe;
+const _: fn(&Deployment, &[DeploymentRun]) -> String = Deployment::format_table;

@@ -13,8 +13,10 @@ mod fields;
 mod functions;
 mod types;
 
+use std::path::Path;
 use std::process::Command;
 
+use quorate_simulation::deployment::Deployment;
 use quorate_simulation::report::Summary;
 use quorate_simulation::{mutation, scenarios};
 
@@ -61,4 +63,10 @@ fn released_summary_fields_are_serialized() {
     let summary = serde_json::to_value(Summary::default()).expect("serialize the summary");
     let list = include_str!("released/summary-fields.txt");
     assert_all(list, |field| summary.get(field).is_some());
+}
+
+#[test]
+fn released_deployment_file_is_accepted() {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compatibility/released");
+    Deployment::load(&dir.join("deployment.toml")).expect("load the deployment file");
 }

@@ -3,9 +3,11 @@
 use std::error::Error;
 use std::fmt::{Debug, Display};
 use std::hash::Hash;
+use std::path::PathBuf;
 
 use quorate_mysqld::Host;
 use quorate_net::Net;
+use quorate_simulation::deployment::{Deployment, DeploymentFileError, DeploymentRun};
 use quorate_simulation::{
     Clock, Cluster, Honesty, MachineNet, Random, Rare, Setup, SimulatedNet, Violation, chaos,
     cluster, history, model, mutation, mysqld, replacement, report, run, scenarios,
@@ -142,3 +144,16 @@ implements!(run::Report: Clone, Debug);
 implements!(scenarios::Told: Clone, Debug);
 implements!(scenarios::Scenario: Copy);
 implements!(Setup: Clone, Debug);
+
+// Types that 0.4.0 added.
+implements!(Deployment: Debug);
+implements!(DeploymentRun: Debug, Serialize, DeserializeOwned);
+implements!(DeploymentFileError: Error);
+const _: fn(PathBuf, std::io::Error) -> DeploymentFileError =
+    |file, reason| DeploymentFileError::Read { file, reason };
+const _: fn(PathBuf, usize, String) -> DeploymentFileError =
+    |file, line, message| DeploymentFileError::Invalid {
+        file,
+        line,
+        message,
+    };

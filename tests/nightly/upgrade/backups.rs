@@ -36,6 +36,11 @@ async fn from_45675700() {
     restore_across_upgrade(Release::V0_3_0).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn from_874ebe05() {
+    restore_across_upgrade(Release::V0_4_0).await;
+}
+
 async fn restore_across_upgrade(release: Release) {
     let released = released_binary(release).await;
     let temp = tempfile::tempdir().expect("failed to create a directory for backups");

@@ -36,6 +36,11 @@ async fn from_45675700() {
     follow_across_upgrade(Release::V0_3_0).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn from_874ebe05() {
+    follow_across_upgrade(Release::V0_4_0).await;
+}
+
 async fn follow_across_upgrade(release: Release) {
     let released = released_binary(release).await;
     let name = format!("upgrade-follow-{}", release.commit);
