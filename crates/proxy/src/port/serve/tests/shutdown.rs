@@ -8,7 +8,8 @@ use tokio::io::AsyncReadExt;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    log_in, log_in_with, lost_connection_message, rejection_message, with_primary, with_replicas,
+    SERVER_LOST, log_in, log_in_with, lost_connection_message, rejection_message, with_primary,
+    with_replicas,
 };
 use crate::backend::drain::{DrainStage, LOGIN_GRACE};
 use crate::testing::{TestClient, TestCluster, epoch, packet};
@@ -83,7 +84,7 @@ async fn failed_statement_may_have_left_a_transaction_open() {
     cluster.node(1).handle.drain().advance(DrainStage::Notice);
     continued.round_trip(&command(false)).await;
     assert_eq!(final_error(continued).await, NOT_EXECUTED);
-    lost_connection_message(&failed.read_to_end().await, 1);
+    lost_connection_message(&failed.read_to_end().await, SERVER_LOST);
 }
 
 #[tokio::test(start_paused = true)]
@@ -111,7 +112,7 @@ async fn transaction_may_finish_until_the_timeout() {
     assert_eq!(final_error(short).await, NOT_EXECUTED);
 
     drain.advance(DrainStage::Expired);
-    lost_connection_message(&long.read_to_end().await, 1);
+    lost_connection_message(&long.read_to_end().await, SERVER_LOST);
     assert!(stays_open(&mut running).await);
 }
 
