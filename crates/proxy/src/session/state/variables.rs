@@ -63,13 +63,15 @@ impl UnreadVariables {
     /// value is too long or is `NULL`. A variable that is `NULL` keeps a type, a collation and a sign
     /// from its earlier values, which no query shows completely.
     pub(crate) fn value_sql(name: &str) -> String {
+        // A date is stored as a latin1 string, and `CASE` refuses to mix that with the other branches.
+        let number = format!("CONVERT({name} USING utf8mb4)");
         format!(
             "SELECT IF(LENGTH({name}) > {MAX_VALUE_BYTES}, NULL, \
              CASE JSON_TYPE(JSON_EXTRACT(JSON_ARRAY({name}), '$[0]')) WHEN 'NULL' THEN NULL \
-             WHEN 'INTEGER' THEN CONCAT({name}) \
-             WHEN 'UNSIGNED INTEGER' THEN CONCAT('CAST(', {name}, ' AS UNSIGNED)') \
-             WHEN 'DECIMAL' THEN CONCAT({name}, IF(LOCATE('.', {name}), '', '.')) \
-             WHEN 'DOUBLE' THEN CONCAT({name}, IF(LOCATE('e', {name}), '', 'e0')) \
+             WHEN 'INTEGER' THEN {number} \
+             WHEN 'UNSIGNED INTEGER' THEN CONCAT('CAST(', {number}, ' AS UNSIGNED)') \
+             WHEN 'DECIMAL' THEN CONCAT({number}, IF(LOCATE('.', {name}), '', '.')) \
+             WHEN 'DOUBLE' THEN CONCAT({number}, IF(LOCATE('e', {name}), '', 'e0')) \
              ELSE CONCAT('_', CHARSET({name}), ' X''', HEX({name}), ''' COLLATE `', COLLATION({name}), '`') END)"
         )
     }
