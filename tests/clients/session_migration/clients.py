@@ -68,7 +68,7 @@ class UserVariables(SessionSettings):
     COMPUTED = {
         "i": "(SELECT -5)", "u": "CAST(18446744073709551615 AS UNSIGNED) + 0", "d": "(SELECT 1.50)", "f": "RAND()",
         "e": "POW(10, 30)", "s": "CONCAT('it''s ', 'ä')", "l": "CONVERT('ö' USING latin1)", "b": "UNHEX('00FF27')",
-        "t": "NOW(6)",
+        "n": "(SELECT NULL)", "t": "NOW(6)",
     }
 
     def __init__(self):
@@ -214,7 +214,6 @@ def create_cases():
     yield PinnedSession("CREATE TEMPORARY TABLE app.mine SELECT 1", "SELECT * FROM app.mine")
     yield PinnedSession("SELECT GET_LOCK('mine', 1)", "SELECT 1")
     yield PinnedSession("SELECT @a := 1", "SELECT @a")
-    yield PinnedSession("SET @a = (SELECT NULL)", "SELECT @a")
     yield PinnedSession("UPDATE app.numbered SET v = 0 WHERE id = -1", "SELECT ROW_COUNT()", code=2013)
     yield WithoutTls()
     yield KillQuery()
