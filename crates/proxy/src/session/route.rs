@@ -213,7 +213,7 @@ pub(super) fn route(command: &mut Command<'_>, state: &mut RouteState<'_, '_>) -
         }
         None => delivery_by_code(payload, state),
     };
-    let refusal = session.status.refusal(info.transaction.role);
+    let refusal = session.refusal(info.transaction.role);
     let action = refusal
         .map(Action::Respond)
         .or_else(|| obstacle(payload, &info, kill, state))

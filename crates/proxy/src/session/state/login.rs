@@ -30,6 +30,8 @@ pub(super) struct LoginParams {
     collation: u8,
     has_database: bool,
     pub(super) sends_clear_password: bool,
+    /// MySQL Connector/Python pings for each new cursor, including the one that sends `ROLLBACK`.
+    pub(super) pings_before_statements: bool,
     scramble: FirstScramble,
 }
 
@@ -41,6 +43,10 @@ impl LoginParams {
             user: login.user.clone().into_bytes(),
             collation: login.collation,
             sends_clear_password: account.is_on_socket() && !account.has_tls,
+            pings_before_statements: login
+                .attributes
+                .iter()
+                .any(|(_, value)| value == "mysql-connector-python"),
             has_database: login.database.as_ref().is_some_and(|name| !name.is_empty()),
             scramble: match account.proof.response.len() {
                 SHA1_BYTES => FirstScramble::Reused,

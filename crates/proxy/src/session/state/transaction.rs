@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::SessionState;
-use super::lost_transaction::RefusalScope;
+use super::lost_transaction::{LostTransactionResponse, RefusalScope};
 use crate::packets::error_packet::PDO_COMMIT;
 use crate::packets::protocol::{COM_QUERY, COM_STMT_EXECUTE};
 use crate::sql::analysis::StatementInfo;
@@ -13,6 +13,17 @@ impl SessionState {
     /// Returns the role of the last command.
     pub(crate) fn last_role(&self) -> TransactionRole {
         self.command.info().transaction.role
+    }
+
+    /// Returns the response to a command that continues a lost transaction, or `None` if it goes to the server.
+    pub(crate) fn refusal(&self, role: TransactionRole) -> Option<LostTransactionResponse> {
+        self.status.refusal(match role {
+            // This ping is no health check, and must not keep the client from ending its transaction.
+            TransactionRole::Ping if self.login.pings_before_statements => {
+                TransactionRole::StatementReset
+            }
+            role => role,
+        })
     }
 
     pub(crate) fn is_pdo_commit(&self) -> bool {
