@@ -58,6 +58,11 @@ fn counts_rows_with_any_column_type() {
         assert_eq!(expected.iter().sum::<u64>(), rows, "{statement}");
         assert!(table.is_table(b"app", b"kinds") && effects.schema == b"app");
         assert!(effects.is_strict && !effects.is_ddl && !table.may_cascade);
+        // A plain `UPDATE` reports no id. An upsert needs that of the updated row, here the first inserted one.
+        let id = match table.updated {
+            0 => id,
+            _ => transaction("INSERT INTO kinds (a,b,c,id").1[1],
+        };
         // The `id` column is the table's fourth.
         assert_eq!(
             table.first_insert_id(3, true).unwrap_or(0),
