@@ -8,5 +8,3 @@ pub const RAFT_STOPPED: &str = "error: raft stopped";
 /// `PASSWORDS_RESTORED` for the feed's account, with the field as `tracing` formats it.
 pub const FEED_PASSWORD_RESTORED: &str =
     "restored the passwords of all of them user=\"quorate_feed\"";
-/// The report of a job that found its sessions closed and no mysqld, with the field as `tracing` formats it.
-pub const JOB_FOUND_NO_MYSQLD: &str = "problem=failed to connect to mysqld at unix:";

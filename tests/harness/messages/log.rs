@@ -29,6 +29,7 @@ pub const HOOK_FAILED: &str = "primary change hook failed";
 
 // The managed mysqld.
 pub const MYSQLD_EXITED: &str = "mysqld exited";
+pub const JOB_FOUND_NO_MYSQLD: &str = "mysqld has become unreachable";
 pub const MYSQLD_EXITED_AT_STARTUP: &str = "mysqld exited during startup";
 pub const MYSQLD_UNRESPONSIVE: &str = "mysqld is not responding";
 pub const MYSQLD_NOT_READ_ONLY: &str = "found a running mysqld that is not a read-only replica";

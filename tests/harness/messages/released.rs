@@ -38,5 +38,6 @@ pub const PRIMARY_CHANGE: &[&str] = &[
     "the clone failed: a copy of node ",
     "this epoch is over: repairing",
     "bound the wait for locks",
+    "problem=failed to connect to mysqld at unix:",
     "cut what was never acknowledged off the binlog",
 ];

@@ -84,10 +84,11 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         let mut state = self.state.lock().await;
         let state = &mut *state;
         state.is_forced = job == MysqldJob::ForceRecovery;
-        if matches!(
+        let starts_mysqld = matches!(
             job,
             MysqldJob::Repair { .. } | MysqldJob::Clone | MysqldJob::ForceRecovery
-        ) {
+        );
+        if starts_mysqld {
             // The previous job may have been cancelled while a blocking copy, rename or truncation
             // was still running.
             state.host.wait_for_file_changes().await;
@@ -117,6 +118,10 @@ impl<N: Net, H: Host> JobRunner<N, H> {
             Err(JobError::Abandoned(reason)) => MysqldJobResult::Abandoned(reason.to_string()),
             Err(error) => MysqldJobResult::Failed(match state.host.start_error() {
                 Some(reason) => format!("failed to start mysqld: {reason}"),
+                // A dying mysqld closes its sockets before its exit is reported, and any step can be the first to notice.
+                None if !starts_mysqld && error.is_connection_failure() => {
+                    format!("mysqld has become unreachable: {}", error_chain(&error))
+                }
                 None => error_chain(&error),
             }),
         }

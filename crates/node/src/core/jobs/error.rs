@@ -93,6 +93,14 @@ pub(crate) enum JobError {
     CaptureStoppedWithoutReason,
 }
 
+impl JobError {
+    /// Returns whether a control session failed without a response from mysqld.
+    pub(super) fn is_connection_failure(&self) -> bool {
+        matches!(self, Self::Server(ServerAccessError::Control(error))
+            if !error.session_is_usable() && error.server_error().is_none())
+    }
+}
+
 impl From<AdminSessionError> for JobError {
     fn from(error: AdminSessionError) -> Self {
         Self::Server(error.into())
