@@ -25,7 +25,7 @@ pub struct TransactionChangeSummary {
     /// account statement.
     pub is_ddl: bool,
     /// Whether strict SQL mode was on, in which a value that does not fit its column is an error
-    /// instead of a warning.
+    /// instead of a warning. Only standalone proxies of release 0.4.0 read it.
     pub is_strict: bool,
     /// The tables that the statement could write to, including those without changed rows.
     pub tables: Vec<TableAffectedRows>,

@@ -44,7 +44,7 @@ pub struct ProcessActivity {
     pub disk_bytes: u64,
 }
 
-/// What is known about the reason why a mysqld has exited.
+/// The reason why a mysqld has exited, as far as it is known.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum ExitCause {
     #[default]

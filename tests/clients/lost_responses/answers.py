@@ -59,6 +59,7 @@ RECONSTRUCTED = [
     (FOUR_ROWS, "INSERT INTO t VALUES (NULL, 1, 'a')"),
     (FOUR_ROWS, "INSERT INTO t VALUES (0, 1, 'a')"),
     (FOUR_ROWS, "INSERT INTO t VALUES (77, 1, 'a')"),
+    (FOUR_ROWS, "INSERT INTO t (id, v) VALUES (-77, 1)"),
     (FOUR_ROWS, "INSERT INTO t SET v = 1"),
     (FOUR_ROWS, "INSERT INTO {db}.t () VALUES ()"),
     (FOUR_ROWS, "INSERT INTO t (v) SELECT v FROM t"),
@@ -113,7 +114,6 @@ RECONSTRUCTED = [
 ]
 # Statements whose response cannot be reconstructed. The client gets an error that names the committed GTID.
 GTID_ONLY = [
-    (FOUR_ROWS, "INSERT INTO t (id, v) VALUES (-77, 1)"),
     (TWO_KEYS, "INSERT INTO t (v) VALUES (2) ON DUPLICATE KEY UPDATE w = `last_insert_id`(55)"),
     (FOUR_ROWS, "INSERT IGNORE INTO t (v) VALUES (1)"),
     (FOUR_ROWS, "INSERT INTO t VALUES (NULL, 1, 'a'), (90, 1, 'a')"),

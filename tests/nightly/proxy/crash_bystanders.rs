@@ -21,7 +21,7 @@ const CLIENTS: usize = 6;
 /// The way in which a statement takes its server down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Crash {
-    /// Its thread gets SIGSEGV, so the crash report names its connection.
+    /// The statement's thread gets SIGSEGV, so the crash report names its connection.
     Reported,
     /// The process gets SIGKILL, as from the OOM killer.
     Killed,

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use quorate_tests::{
-    Cluster, ClusterStatus, Signal, SqlClient, SqlError, assert_servers_equal, can_log_in,
-    eventually, mysql,
+    Cluster, ClusterStatus, NodeProcess, Signal, SqlClient, SqlError, assert_servers_equal,
+    can_log_in, eventually, mysql,
 };
 use quorate_types::NodeId;
 
@@ -75,7 +75,35 @@ async fn long_read_is_retried_after_a_switchover_but_not_after_a_crash() {
             "{result:?}"
         );
     }
+    check_read_that_loses_two_servers(&cluster, split).await;
     cluster.stop();
+}
+
+/// A framework must not resend such a read, as it does after a closed connection.
+async fn check_read_that_loses_two_servers(cluster: &Cluster, split_port: u16) {
+    let mut session = connect(cluster, split_port).await;
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
+    let crash_both = async {
+        let replica = find_server(cluster, ENDLESS_READ).await;
+        assert_ne!(replica, primary);
+        cluster.node(replica).signal_mysqld(Signal::KILL);
+        let is_retried = eventually(TIMEOUT, async || {
+            is_running(cluster.node(primary), ENDLESS_READ).await
+        });
+        assert!(is_retried.await);
+        cluster.node(primary).signal_mysqld(Signal::KILL);
+    };
+    let (result, ()) = tokio::join!(session.run_within(ENDLESS_READ, TIMEOUT), crash_both);
+    assert!(
+        matches!(&result, Err(SqlError::Server { code: 1213, message }) if !message.contains("Lost connection")),
+        "{result:?}"
+    );
+}
+
+async fn is_running(node: &NodeProcess, statement: &str) -> bool {
+    let processes = node.root().await.rows("SHOW PROCESSLIST").await;
+    let processes = processes.expect("failed to list the server's sessions");
+    processes.iter().flatten().any(|field| field == statement)
 }
 
 async fn connect(cluster: &Cluster, port: u16) -> SqlClient {
@@ -98,13 +126,7 @@ async fn find_server(cluster: &Cluster, statement: &str) -> NodeId {
     let mut running = None;
     eventually(TIMEOUT, async || {
         for node in cluster.nodes.values() {
-            let processes = node.root().await.rows("SHOW PROCESSLIST").await;
-            if processes
-                .expect("failed to list the server's sessions")
-                .iter()
-                .flatten()
-                .any(|field| field == statement)
-            {
+            if is_running(node, statement).await {
                 running = Some(node.id);
             }
         }

@@ -19,7 +19,7 @@ pub(crate) struct ProcessListEntry {
     pub(crate) statement: String,
 }
 
-/// What had happened to a client's statement before the node killed its session.
+/// The state of a client's statement before the node killed its session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StatementState {
     Running,

@@ -86,6 +86,7 @@ impl AutoIncrementInfo {
                 values
                     .get(position)
                     .copied()
+                    .filter(|value| *value != AutoIncrementValue::Negative || !self.is_unsigned)
                     .unwrap_or(AutoIncrementValue::Unknown)
             }
         }
@@ -132,7 +133,7 @@ pub(super) fn insert_id(
             return None;
         }
         AutoIncrementValue::Generated => true,
-        AutoIncrementValue::Explicit => false,
+        AutoIncrementValue::Explicit | AutoIncrementValue::Negative => false,
         AutoIncrementValue::Unknown => return None,
     };
     let id = table.first_insert_id(column, auto_increment.is_unsigned)?;

@@ -1,7 +1,7 @@
 //! Chooses the last packet of a session.
 //!
-//! Frameworks know how a plain server's connection fails, and mishandle every other error. So where the proxy has
-//! nothing more certain to tell, its connection fails in the same way.
+//! Frameworks know how a plain server's connection fails, and mishandle every other error. So unless the proxy
+//! knows the command's result, its connection fails in the same way.
 
 use super::error::CloseReason;
 use super::relay::SessionRelay;

@@ -146,7 +146,30 @@ pub(super) async fn wait_for_silence(proxy: &Proxy, node: NodeId) {
 mod tests {
     use super::*;
     use crate::backend::proxy::ProxySettings;
-    use crate::testing::TestCluster;
+    use crate::testing::{FakePeerContacts, TestCluster, proxy_parts};
+
+    #[tokio::test(start_paused = true)]
+    async fn closed_connection_of_a_silent_node_is_no_power_loss() {
+        for is_closed in [false, true] {
+            let cluster = TestCluster::start(2, ProxySettings::default()).await;
+            let mut parts = proxy_parts(&cluster.net, &cluster.node(1).role, NodeId(1));
+            parts.peer_contacts = std::sync::Arc::new(FakePeerContacts {
+                lost_at: Some(Instant::now()).into(),
+                ..FakePeerContacts::default()
+            });
+            let (connection, server_end) = tokio::io::duplex(1);
+            let _open = (!is_closed).then_some(server_end);
+            let (proxy, mut connection) = (Proxy::new(parts).0, BoxIo::new(connection));
+            let loss = ServerLoss::examine(&proxy, NodeId(2), &mut connection).await;
+            assert!(
+                matches!(
+                    (is_closed, &loss.kind),
+                    (false, LossKind::Machine) | (true, LossKind::Node)
+                ),
+                "{loss:?}"
+            );
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn only_a_young_bystander_is_retried_after_an_unplanned_loss() {

@@ -155,7 +155,7 @@ async fn restore_insert_id(server: &mut BackendSession, state: &SessionState) ->
                 id = Some(inserted.id);
                 break;
             }
-            AutoIncrementValue::Explicit => {}
+            AutoIncrementValue::Explicit | AutoIncrementValue::Negative => {}
             AutoIncrementValue::Unknown => return None,
         }
     }

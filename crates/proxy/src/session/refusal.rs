@@ -145,7 +145,7 @@ async fn send_error(relay: &mut SessionRelay<'_>, error: &[u8]) -> Result<(), Cl
     send_own_response(relay, error).await
 }
 
-/// Sends a response that does not come from the server, and so tells nothing about its transaction.
+/// Sends a response that does not come from the server, and so must not update the transaction status.
 async fn send_own_response(relay: &mut SessionRelay<'_>, packet: &[u8]) -> Result<(), CloseReason> {
     let status = relay.state().status.clone();
     relay.send_to_client(packet).await?;

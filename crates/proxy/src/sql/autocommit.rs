@@ -58,6 +58,8 @@ pub(crate) enum AutoIncrementValue {
     Generated,
     /// The value is an integer literal, which is used as the id.
     Explicit,
+    /// The value is a negative integer literal. Without strict mode, it becomes 0 in an unsigned column.
+    Negative,
     Unknown,
 }
 
@@ -245,12 +247,14 @@ impl AutoIncrementValue {
 }
 
 fn classify_value(value: &[SqlToken<'_>]) -> AutoIncrementValue {
+    let is_positive =
+        |number: &[u8]| !number.starts_with(b"0") && number.iter().all(u8::is_ascii_digit);
     match value {
         [SqlToken::Number(b"0")] => AutoIncrementValue::Generated,
         [word] if word.is_any(&["null", "default"]) => AutoIncrementValue::Generated,
-        // Without strict mode, a negative number becomes 0 in an unsigned column.
-        [SqlToken::Number(number @ [b'1'..=b'9', ..])] if number.iter().all(u8::is_ascii_digit) => {
-            AutoIncrementValue::Explicit
+        [SqlToken::Number(number)] if is_positive(number) => AutoIncrementValue::Explicit,
+        [SqlToken::Symbol(b'-'), SqlToken::Number(number)] if is_positive(number) => {
+            AutoIncrementValue::Negative
         }
         _ => AutoIncrementValue::Unknown,
     }

@@ -7204,9 +7204,9 @@ pub mod interruptions_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Tells the proxies of other nodes what they cannot see of an interrupted statement, which decides
-    /// whether they send it to another server. It requires a node certificate. Releases up to 0.4.0 do
-    /// not implement it.
+    /// Reports cancellations and crash causes to the proxies of other nodes, which use them to decide
+    /// whether to retry an interrupted statement. The service requires a node certificate. Releases up
+    /// to 0.4.0 do not implement it.
     #[derive(Debug, Clone)]
     pub struct InterruptionsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -7391,9 +7391,9 @@ pub mod interruptions_server {
             request: tonic::Request<super::ReportKillRequest>,
         ) -> std::result::Result<tonic::Response<super::ReportKillReply>, tonic::Status>;
     }
-    /// Tells the proxies of other nodes what they cannot see of an interrupted statement, which decides
-    /// whether they send it to another server. It requires a node certificate. Releases up to 0.4.0 do
-    /// not implement it.
+    /// Reports cancellations and crash causes to the proxies of other nodes, which use them to decide
+    /// whether to retry an interrupted statement. The service requires a node certificate. Releases up
+    /// to 0.4.0 do not implement it.
     #[derive(Debug)]
     pub struct InterruptionsServer<T> {
         inner: Arc<T>,

@@ -1,4 +1,4 @@
-//! Checks what a client was told against the Raft log. It knows MySQL's rules for transactions and the manual's rules
+//! Checks a client's responses against the Raft log. It knows MySQL's rules for transactions and the manual's rules
 //! for errors, and nothing of the proxy's state.
 
 use super::client::Response;
@@ -271,7 +271,7 @@ impl Run<'_> {
                 session.has_results |= session.is_open();
                 require(
                     kill.is_some_and(|kill| kill != KillResult::Missed),
-                    "nobody cancelled the statement",
+                    "the statement was not cancelled",
                 )
             }
             _ if kill == Some(KillResult::Accepted) => Err("the cancellation was lost"),
@@ -321,6 +321,6 @@ pub(super) fn check(
     if logged.len() > session.committed.len() {
         logged.pop_if(|last| Some(&*last) == session.in_doubt.as_ref());
     }
-    let rule = "the log does not have exactly the transactions that the client was told of";
+    let rule = "the log does not have exactly the transactions that the responses confirm";
     require(logged == session.committed, rule).map_err(at(observed.exchanges.len()))
 }

@@ -105,7 +105,7 @@ fn ddl_has_fixed_row_count() {
 
 #[test]
 fn parses_insert_columns_and_values() {
-    use AutoIncrementValue::{Explicit, Generated, Unknown};
+    use AutoIncrementValue::{Explicit, Generated, Negative, Unknown};
     use InsertValues::{MultiRow, SingleRow};
     let insert = |text: &str| match parse(text) {
         Some(AutocommitStatement::Insert(insert)) => insert,
@@ -118,7 +118,7 @@ fn parses_insert_columns_and_values() {
             "INSERT INTO t VALUES (NULL, 5, -5, f(1, 2), 0, 00, ?)",
             None,
             SingleRow(vec![
-                Generated, Explicit, Unknown, Unknown, Generated, Unknown, Unknown,
+                Generated, Explicit, Negative, Unknown, Generated, Unknown, Unknown,
             ]),
             false,
         ),
