@@ -7,6 +7,7 @@ use std::time::Duration;
 use quorate_mysqld::{default_cache, machine_lock, prepare_seed};
 use quorate_types::NodeId;
 
+use crate::entry_point::EntryPoint;
 use crate::layout::ClusterLayout;
 use crate::machines::Machines;
 use crate::node_process::{NodePorts, NodeProcess, Signal};
@@ -17,6 +18,7 @@ use crate::ports::free_ports;
 use crate::reaper::OrphanReaper;
 use crate::relay::PeerLinks;
 use crate::sql::{SqlClient, SqlError};
+use crate::standalone_proxy::ProxyProcess;
 
 /// A test cluster of `quorate` processes, each with its mysqld, connected through TCP relays.
 pub struct Cluster {
@@ -25,6 +27,8 @@ pub struct Cluster {
     pub dir: PathBuf,
     /// The nodes that the test expects to be non-voting learners.
     pub learners: BTreeSet<NodeId>,
+    /// The proxy that has the application ports, with [`EntryPoint::StandaloneProxy`].
+    pub entry_proxy: Option<ProxyProcess>,
     pub(crate) binary: String,
     pub(crate) options: ClusterOptions,
     pub(crate) cpu_steal: CpuStealMonitor,
@@ -58,7 +62,7 @@ impl Cluster {
 
     /// If MySQL's build defaults to utf8mb3, the first primary sets utf8mb4. Like any shared
     /// setting, that takes up to two seconds to reach the replicas.
-    async fn wait_for_common_character_set(&self) {
+    pub(crate) async fn wait_for_common_character_set(&self) {
         let is_common = eventually(Duration::from_secs(30), async || {
             let mut names = BTreeSet::new();
             for socket in self.sockets() {
@@ -146,6 +150,7 @@ impl Cluster {
             _reaper: reaper,
             dir,
             learners: BTreeSet::new(),
+            entry_proxy: None,
             binary: binary.to_owned(),
             options,
             cpu_steal: CpuStealMonitor::start(),
@@ -159,11 +164,17 @@ impl Cluster {
     /// If the cluster does not become healthy. The output gives the reason and the location of the
     /// logs.
     pub async fn start_all(&mut self) {
+        if self.options.entry == EntryPoint::StandaloneProxy && self.entry_proxy.is_none() {
+            Box::pin(self.start_entry_proxy()).await;
+        }
         let first = *self.nodes.keys().next().expect("the cluster has no nodes");
         for (id, node) in &mut self.nodes {
             node.start(*id == first);
         }
         self.wait_until_healthy(self.options.startup_timeout).await;
+        if let Some(proxy) = &self.entry_proxy {
+            proxy.wait_until_ready().await;
+        }
     }
 
     /// Creates the `app` database and user, for a cluster that was prepared and started in separate

@@ -7,6 +7,7 @@ use quorate_config::Secrets;
 use quorate_types::NodeId;
 
 use crate::certificates::{generate_certs, load_node_tls};
+use crate::entry_point::EntryPoint;
 use crate::node_process::{NodePorts, NodeProcess};
 use crate::options::ClusterOptions;
 use crate::relay::PeerLinks;
@@ -64,7 +65,7 @@ impl ClusterLayout<'_> {
             node.tls = Some(load_node_tls(&self.certs_dir(), id));
         }
         self.write_config(&node, ports, links);
-        if self.options.proxies {
+        if self.options.proxies || self.options.entry == EntryPoint::StandaloneProxy {
             self.add_proxy_port(&node);
         }
         node

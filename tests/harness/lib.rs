@@ -21,6 +21,7 @@ mod containers;
 mod datadir;
 mod demo;
 mod disk_faults;
+mod entry_point;
 mod equality;
 mod errant;
 mod external_tools;
@@ -73,6 +74,7 @@ pub use containers::{ContainerNetwork, checked_output};
 pub use datadir::{wait_for_binlog_text, wait_for_server_exit};
 pub use demo::DemoSandbox;
 pub use disk_faults::{DiskFault, DiskFaultShim};
+pub use entry_point::{EntryPoint, NodeOnlyFeature};
 pub use equality::{assert_servers_equal, fingerprint};
 pub use errant::{
     ERRANT_ID, assert_no_clone_leftovers, change_without_logging, copy_dir, make_errant,

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use crate::entry_point::EntryPoint;
+
 /// The size and configuration of a test cluster.
 #[derive(Clone, Debug)]
 pub struct ClusterOptions {
@@ -28,6 +30,8 @@ pub struct ClusterOptions {
     pub machines: bool,
     /// Whether the nodes have a port for standalone proxies.
     pub proxies: bool,
+    /// A standalone proxy as the entry point implies `proxies`, and works with neither `certs` nor `machines`.
+    pub entry: EntryPoint,
     /// The timeout for the cluster to become healthy after its first start.
     pub startup_timeout: Duration,
     /// The lines of the `[timing]` section of every node's config file. The default has longer
@@ -53,6 +57,7 @@ impl Default for ClusterOptions {
             relays: true,
             machines: false,
             proxies: false,
+            entry: EntryPoint::Nodes,
             startup_timeout: Duration::from_secs(90),
             timing: RELAXED_TIMING.to_owned(),
         }

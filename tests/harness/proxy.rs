@@ -6,6 +6,7 @@ use tempfile::TempDir;
 
 use crate::certificates::client_port_tls_config;
 use crate::cluster::Cluster;
+use crate::entry_point::EntryPoint;
 use crate::options::ClusterOptions;
 use crate::ports::free_ports;
 
@@ -30,6 +31,7 @@ impl Cluster {
             mysqld_extra: vec![MAX_CONNECTIONS.to_owned()],
             timing: ClusterOptions::default().timing + LONG_DRAIN,
             relays: false,
+            entry: EntryPoint::for_test(name),
             ..ClusterOptions::default()
         };
         (Self::start(name, binary, options).await, dir)
@@ -40,6 +42,7 @@ impl Cluster {
         let dir = tempfile::tempdir().expect("create a directory");
         let options = ClusterOptions {
             config: client_port_tls_config(&dir.path().join("certs"), binary),
+            entry: EntryPoint::for_test(name),
             ..ClusterOptions::default()
         };
         let mut cluster = Self::prepare(name, binary, options).await;
@@ -49,6 +52,7 @@ impl Cluster {
         }
         cluster.start_all().await;
         cluster.create_app_account().await;
+        cluster.wait_for_common_character_set().await;
         (cluster, ports, dir)
     }
 
@@ -56,7 +60,11 @@ impl Cluster {
     pub async fn split_port_reads(&self, node: NodeId) -> [f64; 2] {
         let served_by = async |server| {
             let name = format!("quorate_proxy_reads_total{{server=\"{server}\"}}");
-            self.node(node).metric(&name).await.unwrap_or_default()
+            let count = match &self.entry_proxy {
+                Some(proxy) => proxy.metric(&name).await,
+                None => self.node(node).metric(&name).await,
+            };
+            count.unwrap_or_default()
         };
         [served_by("replica").await, served_by("primary").await]
     }

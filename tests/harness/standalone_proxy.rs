@@ -29,6 +29,7 @@ pub struct ProxyProcess {
     pub http: u16,
     /// The read-write socket.
     pub socket: PathBuf,
+    pub config_file: PathBuf,
     /// The links to the nodes, if the cluster has relays. The proxy bypasses one that fails twice in a row.
     pub relays: BTreeMap<NodeId, TcpRelay>,
     command: Command,
@@ -85,18 +86,40 @@ impl Cluster {
 
     /// Starts a proxy that lists all nodes, and waits until it is ready.
     pub async fn start_proxy(&self) -> ProxyProcess {
+        self.start_proxy_of(&self.binary).await
+    }
+
+    /// Starts a proxy whose config file lists only `nodes`.
+    pub async fn spawn_proxy(&self, nodes: &[NodeId]) -> ProxyProcess {
+        self.spawn_proxy_with(&self.binary, nodes, Default::default(), None)
+            .await
+    }
+
+    /// Starts a proxy of another version, and waits until it is ready.
+    pub async fn start_proxy_of(&self, binary: &str) -> ProxyProcess {
         let proxy = self
-            .spawn_proxy(&self.nodes.keys().copied().collect::<Vec<_>>())
+            .spawn_proxy_with(binary, &self.ids(), Default::default(), None)
             .await;
         proxy.wait_until_ready().await;
         proxy
     }
 
-    /// Starts a proxy whose config file lists only `nodes`.
-    pub async fn spawn_proxy(&self, nodes: &[NodeId]) -> ProxyProcess {
+    /// `more_ports` has further read-write, read-only and split ports. `identity` replaces the certificate and the key.
+    pub(crate) async fn spawn_proxy_with(
+        &self,
+        binary: &str,
+        nodes: &[NodeId],
+        more_ports: [Vec<u16>; 3],
+        identity: Option<(PathBuf, PathBuf)>,
+    ) -> ProxyProcess {
         let [read_write, read_only, split, http] = free_ports(4)[..] else {
             panic!("expected four ports")
         };
+        let [more_writes, more_reads, more_split] = more_ports.map(|ports| {
+            let addresses = ports.iter().map(|port| format!("'127.0.0.1:{port}'"));
+            addresses.collect::<Vec<_>>().join(", ")
+        });
+        let (cert, key) = identity.unwrap_or(("proxy.pem".into(), "proxy-key.pem".into()));
         let (options, state_dir) = (
             &self.options,
             tempfile::tempdir().expect("create a directory"),
@@ -108,9 +131,10 @@ impl Cluster {
             ""
         };
         let mut config = format!(
-            "{ca}\ncert = 'proxy.pem'\nkey = 'proxy-key.pem'\ndir = {dir:?}\n[listen]\n\
-             read_write = ['127.0.0.1:{read_write}', {socket:?}]\nread_only = '127.0.0.1:{read_only}'\n\
-             read_write_split = '127.0.0.1:{split}'\nhttp = '127.0.0.1:{http}'\n[nodes]\n"
+            "{ca}\ncert = {cert:?}\nkey = {key:?}\ndir = {dir:?}\n[listen]\n\
+             read_write = ['127.0.0.1:{read_write}', {socket:?}, {more_writes}]\n\
+             read_only = ['127.0.0.1:{read_only}', {more_reads}]\n\
+             read_write_split = ['127.0.0.1:{split}', {more_split}]\nhttp = '127.0.0.1:{http}'\n[nodes]\n"
         );
         let mut relays = BTreeMap::new();
         for &id in nodes {
@@ -122,14 +146,14 @@ impl Cluster {
             }
             config += &format!("{id} = '{host}:{port}'\n");
         }
-        let file = self.proxy_file(&format!("{read_write}.toml"));
-        std::fs::write(&file, config).expect("write the config file");
+        let config_file = self.proxy_file(&format!("{read_write}.toml"));
+        std::fs::write(&config_file, config).expect("write the config file");
         let log = std::fs::File::create(self.dir.join(format!("proxy-{read_write}.log")))
             .expect("create the log");
-        let mut command = Command::new(&self.binary);
+        let mut command = Command::new(binary);
         command
             .args(["proxy", "--config"])
-            .arg(file)
+            .arg(&config_file)
             .stdout(log.try_clone().expect("clone the handle"))
             .stderr(log);
         let child = command.spawn().expect("start the proxy");
@@ -139,6 +163,7 @@ impl Cluster {
             split,
             http,
             socket,
+            config_file,
             relays,
             command,
             child,

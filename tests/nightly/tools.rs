@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use quorate_config::Secrets;
 use quorate_tests::{
-    Cluster, ClusterOptions, RowWriter, SqlClient, SqlError, assert_servers_equal, can_log_in,
-    client_port_tls_config, free_ports, mysql,
+    Cluster, ClusterOptions, EntryPoint, RowWriter, SqlClient, SqlError, assert_servers_equal,
+    can_log_in, client_port_tls_config, free_ports, mysql,
 };
 use quorate_types::NodeId;
 use tempfile::TempDir;
@@ -35,6 +35,10 @@ struct ToolTestbed {
 impl ToolTestbed {
     /// `options.config` continues the `[applications]` section.
     async fn start(name: &str, options: ClusterOptions) -> Self {
+        Self::start_with_entry(name, options, EntryPoint::for_test(name)).await
+    }
+
+    async fn start_with_entry(name: &str, options: ClusterOptions, entry: EntryPoint) -> Self {
         let certs = tempfile::tempdir().expect("failed to create a temporary directory");
         let ports = client_port_tls_config(&certs.path().join("ports"), BINARY);
         let options = ClusterOptions {
@@ -43,6 +47,7 @@ impl ToolTestbed {
                 options.config
             ),
             relays: false,
+            entry,
             ..options
         };
         let mut cluster = Cluster::prepare(name, BINARY, options).await;

@@ -108,13 +108,7 @@ pub(crate) async fn compare_packets(testbed: &mut Testbed, seed: u64) -> Result<
     }
     wait_for_reads_on(testbed, entry).await;
     test.run_route(Route::ReadOnlyOnPrimary).await?;
-    let replica_reads = match &testbed.proxy {
-        Some(proxy) => proxy
-            .metric("quorate_proxy_reads_total{server=\"replica\"}")
-            .await
-            .unwrap_or_default(),
-        None => cluster.split_port_reads(entry).await[0],
-    };
+    let [replica_reads, _] = cluster.split_port_reads(entry).await;
     println!(
         "Compared {} packets; {replica_reads} split reads used a replica",
         test.packet_count

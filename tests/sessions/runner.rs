@@ -9,7 +9,7 @@ use std::time::Duration;
 use clap::Parser;
 use quorate_tests::messages::APPLY_FAILED;
 use quorate_tests::{
-    Cluster, ClusterOptions, client_port_tls_config, free_ports, mysql_test_suite,
+    Cluster, ClusterOptions, EntryPoint, client_port_tls_config, free_ports, mysql_test_suite,
 };
 use quorate_types::{NodeId, SplitMix64};
 use tokio::time::Instant;
@@ -60,9 +60,6 @@ struct Args {
     /// running random scripts.
     #[arg(long)]
     packets: bool,
-    /// Connect the sessions to `quorate proxy` instead of a node.
-    #[arg(long)]
-    standalone: bool,
     /// Path of the `quorate` binary to test [default: the version built into this test].
     #[arg(long)]
     program: Option<PathBuf>,
@@ -122,28 +119,21 @@ async fn start(args: &Args) -> Result<Testbed, String> {
         config: client_port_tls_config(&certs, binary),
         mysqld_extra: vec![MAX_CONNECTIONS_OPTION.to_owned()],
         relays: false,
-        proxies: args.standalone,
+        entry: EntryPoint::for_test(&test_name),
         ..ClusterOptions::default()
     };
     let mut cluster = Cluster::prepare(&test_name, binary, options).await;
     let split_port = free_ports(1)[0];
     let entry_node = NodeId(1);
-    let file = cluster.node(entry_node).config();
-    let config = std::fs::read_to_string(&file).expect("failed to read the node's config file");
-    let listen_section = format!("[listen]\nread_write_split = \"127.0.0.1:{split_port}\"\n");
-    std::fs::write(&file, config.replacen("[listen]\n", &listen_section, 1))
-        .expect("failed to write the node's config file");
+    cluster
+        .node(entry_node)
+        .add_listener("read_write_split", split_port);
     let reference = ReferenceServer::start(&cluster.dir.join("bare")).await;
     cluster.start_all().await;
-    let proxy = match args.standalone {
-        true => Some(cluster.start_proxy().await),
-        false => None,
-    };
     let mut testbed = Testbed {
         cluster,
         entry_node,
-        split_port: proxy.as_ref().map_or(split_port, |proxy| proxy.split),
-        proxy,
+        split_port,
         reference,
         last_scripts: Vec::new(),
         changes_globals: false,

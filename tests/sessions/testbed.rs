@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
-use quorate_tests::{Cluster, ProxyProcess, SqlClient, eventually};
+use quorate_tests::{Cluster, SqlClient, eventually};
 use quorate_types::NodeId;
 
 use crate::client::RawClient;
@@ -74,8 +74,6 @@ pub(crate) struct Testbed {
     /// kills it.
     pub(crate) entry_node: NodeId,
     pub(crate) split_port: u16,
-    /// Takes the place of the entry node's ports.
-    pub(crate) proxy: Option<ProxyProcess>,
     pub(crate) reference: ReferenceServer,
     /// The script that last ran in each slot, which determines what must be cleaned up.
     pub(crate) last_scripts: Vec<Option<Script>>,
@@ -161,17 +159,11 @@ impl Testbed {
     }
 
     pub(crate) fn read_write_port(&self) -> u16 {
-        self.proxy.as_ref().map_or(
-            self.cluster.node(self.entry_node).ports.read_write,
-            |proxy| proxy.read_write,
-        )
+        self.cluster.node(self.entry_node).ports.read_write
     }
 
     pub(crate) fn read_only_port(&self) -> u16 {
-        self.proxy.as_ref().map_or(
-            self.cluster.node(self.entry_node).ports.read_only,
-            |proxy| proxy.read_only,
-        )
+        self.cluster.node(self.entry_node).ports.read_only
     }
 
     fn admin_ports(&self) -> [u16; 2] {
@@ -234,7 +226,11 @@ impl Testbed {
     ) -> Result<Vec<RawClient>, String> {
         let port = self.reference.port;
         // Errors name the client's address, and a proxy on loopback has this one.
-        let source = self.proxy.as_ref().map(|_| [127, 254, 254, 254].into());
+        let source = self
+            .cluster
+            .entry_proxy
+            .as_ref()
+            .map(|_| [127, 254, 254, 254].into());
         let clients = scripts.iter().enumerate().map(async |(slot, script)| {
             let schema = format!("north{slot}");
             RawClient::connect_from(source, port, SESSION_ACCOUNT, &schema, script.capabilities)

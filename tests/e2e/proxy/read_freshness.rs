@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use quorate_tests::{Cluster, ClusterOptions, SqlClient, eventually, messages};
+use quorate_tests::{Cluster, ClusterOptions, EntryPoint, SqlClient, eventually, messages};
 use quorate_types::NodeId;
 use tokio::time::Instant;
 
@@ -19,6 +19,7 @@ const MAX_ERROR_DELAY: Duration = Duration::from_secs(5);
 async fn reads_see_acknowledged_writes_or_fail() {
     let options = ClusterOptions {
         config: "[read_only]\nfreshness = \"linearizable\"\n".to_owned(),
+        entry: EntryPoint::for_test("fresh-reads"),
         ..ClusterOptions::default()
     };
     let cluster = Cluster::start("fresh-reads", BINARY, options).await;

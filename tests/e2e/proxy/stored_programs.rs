@@ -4,7 +4,8 @@
 use std::time::Duration;
 
 use quorate_tests::{
-    Cluster, ClusterOptions, SqlClient, can_log_in, client_port_tls_config, eventually, mysql,
+    Cluster, ClusterOptions, EntryPoint, SqlClient, can_log_in, client_port_tls_config, eventually,
+    mysql,
 };
 use quorate_types::NodeId;
 
@@ -20,6 +21,7 @@ async fn session_does_not_migrate_without_a_lock_that_a_function_took() {
     let options = ClusterOptions {
         config: client_port_tls_config(&dir.path().join("certs"), BINARY),
         witness: Some(WITNESS.0),
+        entry: EntryPoint::for_test("stored-programs"),
         ..ClusterOptions::default()
     };
     let cluster = Cluster::start("stored-programs", BINARY, options).await;

@@ -115,6 +115,12 @@ async fn large_transfers_need_little_memory() {
         let nodes = cluster.nodes.values();
         nodes
             .map(|node| node.memory_kib("VmHWM"))
+            .chain(
+                cluster
+                    .entry_proxy
+                    .iter()
+                    .map(|proxy| proxy.memory_kib("VmHWM")),
+            )
             .collect::<Vec<_>>()
     };
     transfer(1);

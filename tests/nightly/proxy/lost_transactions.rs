@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use quorate_tests::{Cluster, ClusterOptions, Signal, can_log_in, client_port_tls_config, mysql};
+use quorate_tests::{
+    Cluster, ClusterOptions, EntryPoint, Signal, can_log_in, client_port_tls_config, mysql,
+};
 use quorate_types::NodeId;
 
 use super::raw_session::{RawSession, SESSION_TRACK, StatementResult};
@@ -103,6 +105,7 @@ async fn setting_allows_a_retry_without_rollback() {
     let options = ClusterOptions {
         config: client_port_tls_config(&dir.path().join("certs"), BINARY)
             + "require_rollback = false\n",
+        entry: EntryPoint::for_test("optional-rollback"),
         ..ClusterOptions::default()
     };
     let cluster = Cluster::start("optional-rollback", BINARY, options).await;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use mysql_async::prelude::Queryable;
 use mysql_async::{ChangeUserOpts, Conn, OptsBuilder};
-use quorate_tests::{Cluster, ClusterOptions, SqlClient, SqlError, run_random_test, test_seed};
+use quorate_tests::{Cluster, ClusterOptions, SqlClient, SqlError};
 
 use crate::BINARY;
 
@@ -18,22 +18,6 @@ async fn start_cluster(name: &str) -> Cluster {
         ..ClusterOptions::default()
     };
     Cluster::start(name, BINARY, options).await
-}
-
-#[test]
-fn packets_match_a_plain_server() {
-    run_random_test(
-        env!("CARGO_BIN_EXE_sessions"),
-        "--standalone --packets --seed 1",
-    );
-}
-
-#[test]
-fn random_sessions_match_a_plain_server() {
-    run_random_test(
-        env!("CARGO_BIN_EXE_sessions"),
-        &format!("--standalone --seconds 90 --seed {}", test_seed(1)),
-    );
 }
 
 #[tokio::test]

@@ -13,7 +13,7 @@ mod workload;
 use std::time::Duration;
 
 use quorate_tests::{
-    Cluster, ClusterOptions, SqlClient, SqlError, client_port_tls_config, eventually,
+    Cluster, ClusterOptions, EntryPoint, SqlClient, SqlError, client_port_tls_config, eventually,
 };
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
@@ -25,7 +25,8 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Starts a cluster whose read-write ports alter large tables online.
 pub(super) async fn start_cluster(name: &str, options: ClusterOptions) -> (Cluster, TempDir) {
-    start_cluster_of(BINARY, name, options).await
+    let entry = EntryPoint::for_test(name);
+    start_cluster_of(BINARY, name, ClusterOptions { entry, ..options }).await
 }
 
 /// Starts such a cluster with the version in `binary`.

@@ -10,8 +10,8 @@ mod statements;
 use std::time::Duration;
 
 use quorate_tests::{
-    Cluster, ClusterOptions, SqlClient, SqlError, assert_servers_equal, client_port_tls_config,
-    eventually, messages,
+    Cluster, ClusterOptions, EntryPoint, SqlClient, SqlError, assert_servers_equal,
+    client_port_tls_config, eventually, messages,
 };
 use quorate_types::NodeId;
 use serde_json::Value;
@@ -34,6 +34,7 @@ async fn start_with_policy(name: &str, nodes: u64, policy: &str) -> (Cluster, te
     let options = ClusterOptions {
         nodes,
         proxies: true,
+        entry: EntryPoint::for_test(name),
         config: format!("{ports}alter_table = \"{policy}\"\nplain_alter_max_ms = 0\n"),
         ..ClusterOptions::default()
     };

@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_tests::{ClusterOptions, SqlClient, SqlError, eventually, mysql, older_mysql};
+use quorate_tests::{
+    ClusterOptions, EntryPoint, NodeOnlyFeature, SqlClient, SqlError, eventually, mysql,
+    older_mysql,
+};
 use quorate_types::NodeId;
 use tokio::task::JoinSet;
 
@@ -53,7 +56,9 @@ async fn pool_of_a_failed_node_reconnects_to_a_nearly_full_server() {
         mysqld_extra: mysqld_extra.map(str::to_owned).into(),
         ..ClusterOptions::default()
     };
-    let mut testbed = ToolTestbed::start("tools-lost-pool", options).await;
+    // Only a node loses its pool in a failure.
+    let mut testbed =
+        ToolTestbed::start_with_entry("tools-lost-pool", options, EntryPoint::Nodes).await;
     let ports = testbed.cluster.read_write_ports();
     let open_pool = async |port, size| {
         let open = async |_| {
@@ -82,7 +87,12 @@ async fn full_server_keeps_its_pool_and_admits_administrators() {
         mysqld_extra: vec!["--max-connections=60".to_owned()],
         ..ClusterOptions::default()
     };
-    let testbed = ToolTestbed::start("tools-connection-limit", options).await;
+    let testbed = ToolTestbed::start_with_entry(
+        "tools-connection-limit",
+        options,
+        NodeOnlyFeature::ReservedLogins.into(),
+    )
+    .await;
     let mut root = testbed.root().await;
     root.run_all(&[
         "CREATE ROLE operators",
@@ -129,7 +139,12 @@ async fn native_password_sessions_migrate() {
         mysqld_extra: vec!["--loose-mysql-native-password=ON".to_owned()],
         ..ClusterOptions::default()
     };
-    let testbed = ToolTestbed::start("tools-native-password", options).await;
+    let testbed = ToolTestbed::start_with_entry(
+        "tools-native-password",
+        options,
+        NodeOnlyFeature::NativePasswordMigration.into(),
+    )
+    .await;
     let mut root = testbed.root().await;
     root.run_all(&[
         "CREATE USER old IDENTIFIED WITH mysql_native_password BY 'old'",

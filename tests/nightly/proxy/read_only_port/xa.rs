@@ -1,8 +1,8 @@
 //! `super_read_only` does not block XA statements, so the read-only port must keep them from a replica.
 
 use quorate_tests::{
-    Cluster, ClusterOptions, SqlClient, SqlError, assert_servers_equal, client_port_tls_config,
-    eventually,
+    Cluster, ClusterOptions, EntryPoint, SqlClient, SqlError, assert_servers_equal,
+    client_port_tls_config, eventually,
 };
 
 use super::{TABLES, TIMEOUT, run_sql, wait_until_served_by};
@@ -38,6 +38,7 @@ async fn xa_statements_do_not_change_a_replica() {
     let certs = tempfile::tempdir().expect("failed to create a temporary directory");
     let options = ClusterOptions {
         config: client_port_tls_config(&certs.path().join("ports"), BINARY),
+        entry: EntryPoint::for_test("read-only-xa"),
         ..ClusterOptions::default()
     };
     let cluster = Cluster::start("read-only-xa", BINARY, options).await;
