@@ -32,6 +32,7 @@ pub struct ProxyProcess {
     pub config_file: PathBuf,
     /// The links to the nodes, if the cluster has relays. The proxy bypasses one that fails twice in a row.
     pub relays: BTreeMap<NodeId, TcpRelay>,
+    log_file: PathBuf,
     command: Command,
     child: Child,
     _state_dir: tempfile::TempDir,
@@ -148,8 +149,8 @@ impl Cluster {
         }
         let config_file = self.proxy_file(&format!("{read_write}.toml"));
         std::fs::write(&config_file, config).expect("write the config file");
-        let log = std::fs::File::create(self.dir.join(format!("proxy-{read_write}.log")))
-            .expect("create the log");
+        let log_file = self.dir.join(format!("proxy-{read_write}.log"));
+        let log = std::fs::File::create(&log_file).expect("create the log");
         let mut command = Command::new(binary);
         command
             .args(["proxy", "--config"])
@@ -165,6 +166,7 @@ impl Cluster {
             socket,
             config_file,
             relays,
+            log_file,
             command,
             child,
             _state_dir: state_dir,
@@ -211,6 +213,11 @@ impl ProxyProcess {
     #[must_use]
     pub fn memory_kib(&self, name: &str) -> u64 {
         memory_kib(self.child.id(), name)
+    }
+
+    #[must_use]
+    pub fn log(&self) -> String {
+        std::fs::read_to_string(&self.log_file).expect("read the proxy's log")
     }
 
     pub fn signal(&self, signal: Signal) {

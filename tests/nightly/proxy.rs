@@ -29,6 +29,7 @@ mod session_migration;
 mod split_port;
 mod split_port_consistency;
 mod standalone;
+mod standalone_burst;
 mod standalone_changes;
 mod standalone_trust;
 mod statement_retry;

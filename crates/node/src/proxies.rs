@@ -2,6 +2,7 @@
 //!
 //! Whoever connects here is a proxy, whatever its certificate says, and is known only by its TCP address.
 
+mod schema_changes;
 mod service;
 mod tickets;
 mod updates;
@@ -19,6 +20,7 @@ use tokio::io::AsyncReadExt;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
+use self::schema_changes::ProxySchemaChanges;
 use self::service::ProxiesService;
 pub(crate) use self::service::ProxyRequestHandlers;
 use self::tickets::TicketKey;
@@ -83,11 +85,22 @@ pub(crate) fn start(
         runtime,
         gate.clone().serve_standalone(to_gate, tickets.clone()),
     );
-    tasks.spawn_on(runtime, proxy.clone().run_for_standalone(to_sessions));
+    let schema_changes = Arc::new(ProxySchemaChanges::new(
+        context.clone(),
+        tickets.clone(),
+        handlers.table_changes.clone(),
+    ));
+    tasks.spawn_on(
+        runtime,
+        proxy
+            .clone()
+            .run_for_standalone(to_sessions, schema_changes.clone()),
+    );
     let service = ProxiesService::new(
         context,
         handlers,
         tickets,
+        schema_changes,
         updates::publish_views(context, tasks),
     );
     let service = ProxiesServer::new(service).max_decoding_message_size(REQUEST_BYTES_MAX);

@@ -34,6 +34,7 @@
 
 mod accept;
 mod account_snapshot;
+mod alter_steps;
 mod backend;
 mod cached_watch;
 mod cancellation;
@@ -49,6 +50,7 @@ mod pump;
 mod rare_event;
 mod session;
 mod session_directory;
+mod shared_requests;
 mod sql;
 mod standalone;
 mod traits;
@@ -74,14 +76,16 @@ pub use login::proxy_header::skip_proxy_header;
 pub use metrics::ProxyMetrics;
 pub use packets::disconnect::reject_connection;
 pub use session_directory::SessionConnection;
+pub use shared_requests::SharedRequests;
 pub use sql::split::local_views::{ServerDependentViewNames, ViewDefinition};
 pub use sql::stored_programs::StoredPrograms;
 pub use standalone::{ProxyPortService, STANDALONE, address_of_proxy};
 pub use traits::{
-    AccountVerifier, CancelledStatements, ClusterWatch, CommitOutcomes, CommitTicket,
-    CommitTicketIssuer, ConnectionClass, ConnectionPermit, Interruptions, LoggedCommit,
-    LoginCheckError, MysqldNotAcceptingClientsError, MysqldSessionControl, OnlineAlterStep,
-    OnlineAlterStepResult, OnlineSchemaChanges, RoleWatch, StreamConnector, TicketedConnection,
+    AccountVerifier, AlterTicketIssuer, CancelledStatements, ClusterWatch, CommitOutcomes,
+    CommitTicket, CommitTicketIssuer, ConnectionClass, ConnectionPermit, Interruptions,
+    LoggedCommit, LoginCheckError, MysqldNotAcceptingClientsError, MysqldSessionControl,
+    OnlineAlterStep, OnlineAlterStepResult, OnlineSchemaChanges, RoleWatch, StreamConnector,
+    TicketedConnection,
 };
 
 #[cfg(test)]

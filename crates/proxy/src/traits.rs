@@ -224,6 +224,12 @@ pub trait OnlineSchemaChanges: Send + Sync + 'static {
     ) -> BoxFuture<'a, Option<OnlineAlterStepResult>>;
 }
 
+/// Lets a standalone proxy run a schema change for which mysqld has checked its client's privileges.
+pub trait AlterTicketIssuer: Send + Sync + 'static {
+    /// Returns `ticket` with a signature that every node can verify, and that is valid only for this change.
+    fn authorize(&self, ticket: &str, alteration: &SchemaChangeSpec) -> String;
+}
+
 /// The steps of an online schema change, in execution order.
 ///
 /// The node alters the table with its own account, so the proxy checks the client's privileges

@@ -2,30 +2,22 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use quorate_net::{ClusterTls, Endpoint};
 use quorate_proxy::{DrainStage, ProxyHandle, StoredPrograms, StreamConnector};
 use quorate_types::{ClusterView, NodeId, Role};
-use quorate_wire::v1::proxies_client::ProxiesClient;
 use quorate_wire::v1::proxy_view;
 use tokio::sync::watch;
-use tonic::transport::Channel;
 use tonic::{Response, Status};
 
+use crate::link::{NodeClient, NodeLink, RequestKind};
 use crate::reports::NodeReports;
-
-/// Longer than any wait on a node.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(12);
-
-pub(crate) type NodeClient = ProxiesClient<Channel>;
 
 pub(crate) struct RemoteCluster {
     pub(crate) net: Arc<dyn StreamConnector>,
     pub(crate) tls: Option<ClusterTls>,
     pub(crate) reports: watch::Sender<NodeReports>,
-    /// The address at which each node last responded, and the connection for requests to it.
-    pub(crate) links: watch::Sender<BTreeMap<NodeId, (Endpoint, NodeClient)>>,
+    pub(crate) links: watch::Sender<BTreeMap<NodeId, Arc<NodeLink>>>,
     /// The addresses that the members have reported.
     pub(crate) members: watch::Sender<BTreeMap<NodeId, Option<Endpoint>>>,
     pub(crate) view: watch::Sender<Arc<ClusterView>>,
@@ -87,30 +79,42 @@ impl RemoteCluster {
         });
     }
 
-    /// Sends a request to `node`. Fails as soon as that node's stream does.
-    pub(crate) async fn call<T, F>(
+    /// Runs `work` on the link to `node`. Fails as soon as that node's stream does.
+    pub(crate) async fn with_link<T, F>(
         &self,
         node: NodeId,
-        request: impl FnOnce(NodeClient) -> F,
+        work: impl FnOnce(Arc<NodeLink>) -> F,
     ) -> Result<T, Status>
     where
-        F: Future<Output = Result<Response<T>, Status>>,
+        F: Future<Output = Result<T, Status>>,
     {
         let unreachable = || Status::unavailable("the proxy cannot reach this node");
-        let client = self
+        let link = self
             .links
             .borrow()
             .get(&node)
-            .ok_or_else(unreachable)?
-            .1
-            .clone();
+            .cloned()
+            .ok_or_else(unreachable)?;
         let mut reports = self.reports.subscribe();
         tokio::select! {
             biased;
             _ = reports.wait_for(|reports| !reports.is_connected(node)) => Err(unreachable()),
-            () = tokio::time::sleep(REQUEST_TIMEOUT) => Err(Status::deadline_exceeded("the request timed out")),
-            reply = request(client) => reply.map(Response::into_inner),
+            result = work(link) => result,
         }
+    }
+
+    pub(crate) async fn call<T, F>(
+        &self,
+        node: NodeId,
+        kind: RequestKind,
+        request: impl FnOnce(NodeClient) -> F,
+    ) -> Result<T, Status>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<Response<T>, Status>> + Send + 'static,
+    {
+        self.with_link(node, |link| async move { link.call(kind, request).await })
+            .await
     }
 
     pub(crate) fn settings(&self) -> proxy_view::Settings {

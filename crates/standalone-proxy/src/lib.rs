@@ -7,10 +7,13 @@
 //! - The proxy serves one cluster for its lifetime: the first that responds with a leader.
 //! - A lookup that fails means "unknown", never "not committed".
 
+mod accounts;
 mod cluster;
 mod config;
+mod link;
 mod remote;
 mod reports;
+mod schema_changes;
 mod watchers;
 
 use std::sync::Arc;
@@ -31,9 +34,11 @@ use quorate_proxy::{
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use self::accounts::RemoteAccounts;
 use self::cluster::RemoteCluster;
 pub use self::config::{ProxyConfig, ProxyListenConfig};
 use self::remote::RemoteServices;
+use self::schema_changes::RemoteSchemaChanges;
 
 /// How long after the start clients wait for a first response of the cluster, before they get an error.
 const STARTUP_WAIT: Duration = Duration::from_secs(5);
@@ -260,6 +265,11 @@ fn new_proxy(
     let remote = Arc::new(RemoteServices {
         cluster: cluster.clone(),
         settings,
+        view_lookups: Arc::default(),
+    });
+    let table_changes = Arc::new(RemoteSchemaChanges {
+        cluster: cluster.clone(),
+        allows_plain_alter: settings.allows_plain_alter,
     });
     let (proxy, handle) = Proxy::new(ProxyDependencies {
         net: cluster.net.clone(),
@@ -282,9 +292,9 @@ fn new_proxy(
         },
         outcomes: remote.clone(),
         interruptions: remote.clone(),
-        accounts: remote.clone(),
+        accounts: Arc::new(RemoteAccounts::new(cluster.clone())),
         peer_contacts: remote.clone(),
-        table_changes: settings.alters_online.then_some(remote as _),
+        table_changes: settings.alters_online.then_some(table_changes as _),
         metrics,
     });
     cluster.ports.get_or_init(|| handle);

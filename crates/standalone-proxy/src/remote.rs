@@ -1,6 +1,5 @@
 //! The traits that sessions use, implemented by requests to the nodes.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,48 +8,31 @@ use futures_util::future::BoxFuture;
 use quorate_binlog::{TableAffectedRows, TransactionChangeSummary};
 use quorate_net::Endpoint;
 use quorate_proxy::{
-    AccountSnapshot, AccountVerifier, CancelledStatements, ClusterWatch, CommitOutcomes,
-    FreshReadError, FreshReadSource, GateAddressResolver, Interruptions, LastPeerContact,
-    LoggedCommit, LoginCheckError, OnlineAlterStep, OnlineAlterStepResult, OnlineSchemaChanges,
-    PeerContacts, ServerDependentViewNames, StoredPrograms, TicketedConnection, decode_cancelled,
+    CancelledStatements, ClusterWatch, CommitOutcomes, FreshReadError, FreshReadSource,
+    GateAddressResolver, Interruptions, LastPeerContact, LoggedCommit, PeerContacts,
+    ServerDependentViewNames, SharedRequests, StoredPrograms, TicketedConnection, decode_cancelled,
 };
-use quorate_schema_change::CLIENT_SETTINGS;
-use quorate_types::{
-    ClusterView, Epoch, Gtid, LogIndex, NodeId, ReadFreshness, SchemaChangeSpec, Secret,
-};
+use quorate_types::{ClusterView, Epoch, Gtid, LogIndex, NodeId, ReadFreshness};
 use quorate_wire::v1::{
-    CancelledRequest, CheckSizeRequest, CommitsRequest, EffectsRequest, HasSnapshotRequest,
-    LastExitReply, LastExitRequest, LocalNamesRequest, Nothing, ProxyAccountReply,
-    ProxyAccountRequest, ShownRequest, effects_reply, proxy_view,
+    CancelledRequest, CommitsRequest, EffectsRequest, HasSnapshotRequest, LastExitReply,
+    LastExitRequest, LocalNamesReply, LocalNamesRequest, Nothing, ShownRequest, effects_reply,
+    proxy_view,
 };
 use tokio::sync::watch;
 use tonic::Status;
 
 use crate::cluster::RemoteCluster;
-use crate::reports::NodeReport;
+use crate::link::RequestKind;
 
 #[derive(Clone)]
 pub(crate) struct RemoteServices {
     pub(crate) cluster: Arc<RemoteCluster>,
     pub(crate) settings: proxy_view::Settings,
+    /// By node, and by the version of the names that the caller has.
+    pub(crate) view_lookups: Arc<SharedRequests<(NodeId, u64), Result<LocalNamesReply, Status>>>,
 }
 
 impl RemoteServices {
-    async fn account(
-        &self,
-        node: NodeId,
-        user: &str,
-        is_after_login: bool,
-    ) -> Result<ProxyAccountReply, Status> {
-        let request = ProxyAccountRequest {
-            user: user.to_owned(),
-            is_after_login,
-        };
-        self.cluster
-            .call(node, |mut node| async move { node.account(request).await })
-            .await
-    }
-
     fn commits_request(&self, epoch: Epoch, connection_id: u32, after: LogIndex) -> CommitsRequest {
         let cluster_id = self.cluster.view.borrow().cluster.unwrap_or_default().0;
         CommitsRequest {
@@ -82,7 +64,7 @@ impl GateAddressResolver for RemoteServices {
             .links
             .borrow()
             .get(&node)
-            .map(|(address, _)| address.clone())
+            .map(|link| link.address.clone())
     }
 }
 
@@ -123,7 +105,9 @@ impl CommitOutcomes for RemoteServices {
             for node in self.cluster.connected_nodes() {
                 if let Ok(reply) = self
                     .cluster
-                    .call(node, |mut node| async move { node.commits(request).await })
+                    .call(node, RequestKind::LogSearch, |mut node| async move {
+                        node.commits(request).await
+                    })
                     .await
                 {
                     return reply
@@ -158,7 +142,9 @@ impl CommitOutcomes for RemoteServices {
             };
             let reply = self
                 .cluster
-                .call(node, |mut node| async move { node.effects(request).await })
+                .call(node, RequestKind::LogSearch, |mut node| async move {
+                    node.effects(request).await
+                })
                 .await
                 .ok()?;
             Some(TransactionChangeSummary {
@@ -177,18 +163,20 @@ impl Interruptions for RemoteServices {
         let request = CancelledRequest {
             epoch: Some(epoch.into()),
         };
-        let call = self
-            .cluster
-            .call(epoch.0.leader.node, move |mut node| async move {
-                node.cancelled(request).await
-            });
+        let call = self.cluster.call(
+            epoch.0.leader.node,
+            RequestKind::ServerLoss,
+            move |mut node| async move { node.cancelled(request).await },
+        );
         call.map(|reply| reply.ok().map(decode_cancelled)).boxed()
     }
 
     fn last_exit(&self, node: NodeId) -> BoxFuture<'_, Option<LastExitReply>> {
-        let call = self.cluster.call(node, |mut node| async move {
-            node.last_exit(LastExitRequest {}).await
-        });
+        let call = self
+            .cluster
+            .call(node, RequestKind::ServerLoss, |mut node| async move {
+                node.last_exit(LastExitRequest {}).await
+            });
         call.map(Result::ok).boxed()
     }
 }
@@ -207,68 +195,6 @@ fn decode_table(table: effects_reply::Table) -> TableAffectedRows {
             .iter()
             .map(|value| (value.column as usize, [value.as_signed, value.as_unsigned]))
             .collect(),
-    }
-}
-
-fn to_snapshot(account: ProxyAccountReply) -> AccountSnapshot {
-    AccountSnapshot {
-        name: account.name,
-        password_hashes: account.password_digests,
-        password_set_at: account.password_set_at,
-        tls_requirement: account.tls_requirement,
-        needs_all_hashes: account.locks_after_failures,
-    }
-}
-
-impl AccountVerifier for RemoteServices {
-    /// Leaves the password to mysqld. The session logs in only if the account's digests are those of its first login.
-    fn verify_login<'a>(
-        &'a self,
-        node: NodeId,
-        _: Option<IpAddr>,
-        user: &'a str,
-        _: &'a Secret,
-    ) -> BoxFuture<'a, Result<Option<AccountSnapshot>, LoginCheckError>> {
-        self.account(node, user, false)
-            .map(move |reply| match reply {
-                Err(status) => Err(LoginCheckError::Peer {
-                    node,
-                    message: status.message().to_owned(),
-                }),
-                Ok(account) if account.name.is_empty() => Err(LoginCheckError::AccountMissing),
-                Ok(account) if !account.obstacle.is_empty() => {
-                    Err(LoginCheckError::AccountDenied(account.obstacle))
-                }
-                Ok(account) => Ok(Some(to_snapshot(account))),
-            })
-            .boxed()
-    }
-
-    fn snapshot_after_login<'a>(
-        &'a self,
-        node: NodeId,
-        _: Option<IpAddr>,
-        user: &'a str,
-    ) -> BoxFuture<'a, Option<AccountSnapshot>> {
-        self.account(node, user, true)
-            .map(|reply| reply.ok().map(to_snapshot))
-            .boxed()
-    }
-
-    fn server_survived(&self, node: NodeId) -> BoxFuture<'_, bool> {
-        let is_stopping = move || {
-            self.cluster
-                .reports
-                .borrow()
-                .by_node
-                .get(&node)
-                .is_some_and(NodeReport::is_stopping)
-        };
-        let call = self.cluster.call(node, |mut node| async move {
-            node.server_survived(Nothing {}).await
-        });
-        call.map(move |reply| reply.is_ok() || is_stopping())
-            .boxed()
     }
 }
 
@@ -297,11 +223,11 @@ impl FreshReadSource for RemoteServices {
                 .connected_nodes()
                 .first()
                 .ok_or(FreshReadError::MajorityTimeout)?;
-            let call =
-                self.cluster.call(
-                    node,
-                    |mut node| async move { node.read_index(Nothing {}).await },
-                );
+            let call = self
+                .cluster
+                .call(node, RequestKind::ReadIndex, |mut node| async move {
+                    node.read_index(Nothing {}).await
+                });
             tokio::select! {
                 biased;
                 reply = call => Ok(LogIndex(reply.map_err(read_error(node))?.upto)),
@@ -317,18 +243,22 @@ impl FreshReadSource for RemoteServices {
         node: NodeId,
         index: LogIndex,
     ) -> BoxFuture<'_, Result<LogIndex, FreshReadError>> {
-        let call = self.cluster.call(node, move |mut node| async move {
-            node.shown(ShownRequest { upto: index.0 }).await
-        });
+        let call = self.cluster.call(
+            node,
+            RequestKind::ReplicaProgress,
+            move |mut node| async move { node.shown(ShownRequest { upto: index.0 }).await },
+        );
         call.map(move |reply| Ok(LogIndex(reply.map_err(read_error(node))?.upto)))
             .boxed()
     }
 
     fn has_snapshot(&self, node: NodeId, connection_id: u32) -> BoxFuture<'_, bool> {
-        let call = self.cluster.call(node, move |mut node| async move {
-            node.has_snapshot(HasSnapshotRequest { connection_id })
-                .await
-        });
+        let call = self
+            .cluster
+            .call(node, RequestKind::ReadCheck, move |mut node| async move {
+                node.has_snapshot(HasSnapshotRequest { connection_id })
+                    .await
+            });
         call.map(|reply| reply.is_ok_and(|reply| reply.has_snapshot))
             .boxed()
     }
@@ -338,73 +268,21 @@ impl FreshReadSource for RemoteServices {
         node: NodeId,
         version: u64,
     ) -> BoxFuture<'_, Result<(u64, Option<ServerDependentViewNames>), FreshReadError>> {
-        let call = self.cluster.call(node, move |mut node| async move {
-            node.local_names(LocalNamesRequest { version }).await
-        });
-        call.map(move |reply| {
-            let reply = reply.map_err(read_error(node))?;
-            let names = reply.names.into_iter().map(Vec::from);
-            Ok((
-                reply.version,
-                (!reply.is_known).then(|| ServerDependentViewNames::from_list(names)),
-            ))
-        })
-        .boxed()
-    }
-}
-
-/// Only the first step is a request. The session leaves the others to the primary's node, which has the ticket.
-impl OnlineSchemaChanges for RemoteServices {
-    fn relevant_settings(&self) -> &'static [&'static str] {
-        &CLIENT_SETTINGS
-    }
-
-    fn allows_plain_alter(&self) -> bool {
-        self.settings.allows_plain_alter
-    }
-
-    fn new_ticket(&self) -> String {
-        String::new()
-    }
-
-    fn run_step<'a>(
-        &'a self,
-        step: OnlineAlterStep,
-        _: &'a str,
-        alteration: &'a SchemaChangeSpec,
-    ) -> BoxFuture<'a, Option<OnlineAlterStepResult>> {
-        let SchemaChangeSpec {
-            schema,
-            table,
-            change,
-            settings,
-        } = alteration.clone();
-        let request = CheckSizeRequest {
-            schema,
-            table,
-            change,
-            settings: settings.into_iter().collect(),
-        };
-        let primary = self
+        let call = self
             .cluster
-            .view
-            .borrow()
-            .primary
-            .filter(|_| step == OnlineAlterStep::CheckSize);
-        async move {
-            let reply = self
-                .cluster
-                .call(primary?, |mut node| async move {
-                    node.check_size(request).await
-                })
-                .await
-                .ok()?;
-            Some(match reply.plain_reason {
-                Some(reason) => OnlineAlterStepResult::PassThrough(reason),
-                None if reply.must_wait => OnlineAlterStepResult::RetryLater,
-                None => OnlineAlterStepResult::NextStep,
+            .call(node, RequestKind::ReadCheck, move |mut node| async move {
+                node.local_names(LocalNamesRequest { version }).await
+            });
+        self.view_lookups
+            .get((node, version), call)
+            .map(move |reply| {
+                let reply = reply.map_err(read_error(node))?;
+                let names = reply.names.into_iter().map(Vec::from);
+                Ok((
+                    reply.version,
+                    (!reply.is_known).then(|| ServerDependentViewNames::from_list(names)),
+                ))
             })
-        }
-        .boxed()
+            .boxed()
     }
 }

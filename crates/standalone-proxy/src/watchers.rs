@@ -17,7 +17,8 @@ use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::WatchStream;
 use tonic::Streaming;
 
-use crate::cluster::{NodeClient, RemoteCluster};
+use crate::cluster::RemoteCluster;
+use crate::link::{NodeClient, NodeLink};
 
 /// A node sends four updates in this time.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -188,9 +189,9 @@ async fn receive(
         open(cluster, node, address, replies.subscribe()),
     )
     .await??;
-    cluster
-        .links
-        .send_modify(|links| drop(links.insert(node, (address.clone(), client))));
+    cluster.links.send_modify(|links| {
+        drop(links.insert(node, Arc::new(NodeLink::new(address.clone(), client))))
+    });
     let (mut programs, mut last_view) = (Arc::new(StoredPrograms::unlisted()), None);
     let mut reply = std::pin::pin!(Fuse::terminated());
     loop {

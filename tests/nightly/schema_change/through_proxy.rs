@@ -29,6 +29,15 @@ async fn start_cluster(name: &str) -> (Cluster, tempfile::TempDir) {
 
 /// Starts a cluster with `policy` as the value of `applications.alter_table`. It copies even if MySQL would be quick.
 async fn start_with_policy(name: &str, nodes: u64, policy: &str) -> (Cluster, tempfile::TempDir) {
+    start_version(BINARY, name, nodes, policy).await
+}
+
+async fn start_version(
+    binary: &str,
+    name: &str,
+    nodes: u64,
+    policy: &str,
+) -> (Cluster, tempfile::TempDir) {
     let certs = tempfile::tempdir().expect("failed to create a temporary directory");
     let ports = client_port_tls_config(&certs.path().join("ports"), BINARY);
     let options = ClusterOptions {
@@ -38,7 +47,7 @@ async fn start_with_policy(name: &str, nodes: u64, policy: &str) -> (Cluster, te
         config: format!("{ports}alter_table = \"{policy}\"\nplain_alter_max_ms = 0\n"),
         ..ClusterOptions::default()
     };
-    let cluster = Cluster::start(name, BINARY, options).await;
+    let cluster = Cluster::start(name, binary, options).await;
     (cluster, certs)
 }
 
@@ -188,10 +197,8 @@ async fn client_gets_the_true_outcome_across_failovers() {
     let primary = cluster.wait_for_primary(TIMEOUT).await;
     let pending = start_and_pause(&cluster, connect(&cluster, primary).await, UNNAMED).await;
     cluster.kill_node(primary).await;
-    let result = pending.await.expect("the statement's task panicked").1;
-    assert!(matches!(result, Err(SqlError::Unknown(_))), "{result:?}");
     let next = restart_node(&mut cluster, primary).await;
-    let repeated = spawn_statement(connect(&cluster, next).await, UNNAMED);
+    let repeated = repeat_if_disconnected(&cluster, next, pending, UNNAMED).await;
     let mut root = cluster.node(next).root().await;
     let find_waiting_session = "SELECT 1 FROM performance_schema.processlist WHERE USER = 'app' AND INFO LIKE '%changed a table%'";
     assert!(
@@ -210,6 +217,21 @@ async fn client_gets_the_true_outcome_across_failovers() {
     assert_eq!(indexes(&cluster).await, "b,name");
     assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
     cluster.stop();
+}
+
+/// The client of a killed node sends its statement again to `node`, and that of a standalone proxy keeps waiting.
+async fn repeat_if_disconnected(
+    cluster: &Cluster,
+    node: NodeId,
+    pending: PendingStatement,
+    statement: &'static str,
+) -> PendingStatement {
+    if cluster.entry_proxy.is_some() {
+        return pending;
+    }
+    let result = pending.await.expect("the statement's task panicked").1;
+    assert!(matches!(result, Err(SqlError::Unknown(_))), "{result:?}");
+    spawn_statement(connect(cluster, node).await, statement)
 }
 
 /// Kills the primary during a change, asserts that the next primary completes the change, and

@@ -10,9 +10,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use parking_lot::Mutex;
 use quorate_mysqld::{CONTROL_USER, ClientAccount, ClientHost};
-use quorate_proxy::{AccountSnapshot, AccountVerifier, LoginCheckError};
+use quorate_proxy::{AccountSnapshot, AccountVerifier, LoginCheckError, SharedRequests};
 use quorate_types::{NodeId, Role, Secret};
 use quorate_wire::v1::passwords_client::PasswordsClient;
 use ring::digest;
@@ -36,9 +35,6 @@ const LIVENESS_RETRY_INTERVAL: Duration = Duration::from_millis(25);
 /// Maximum time that a client waits for the check whether its server is still running.
 const LIVENESS_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The result of the most recent lookup of an account, and the time at which that lookup began.
-/// Locked during a lookup.
-type AccountLookupSlot = Arc<tokio::sync::Mutex<Option<(Instant, AccountLookupResult)>>>;
 type AccountLookupResult = Result<ClientAccount, AccountLookupError>;
 
 /// The reason why an account could not be looked up on a node.
@@ -57,7 +53,7 @@ enum AccountLookupError {
 pub(crate) struct MysqlPasswordVerifier {
     context: Arc<NodeContext>,
     local_accounts: LocalAccountLookup,
-    lookups: Mutex<BTreeMap<(NodeId, String, ClientHost), AccountLookupSlot>>,
+    lookups: SharedRequests<(NodeId, String, ClientHost), AccountLookupResult>,
     /// Cached comparison results, keyed by [`Self::cache_key`]. Locked during a comparison, because
     /// concurrent callers usually need the same result.
     comparisons: tokio::sync::Mutex<BTreeMap<[u8; 32], bool>>,
@@ -70,7 +66,7 @@ impl MysqlPasswordVerifier {
         Self {
             context: context.clone(),
             local_accounts: local_accounts.clone(),
-            lookups: Mutex::default(),
+            lookups: SharedRequests::default(),
             comparisons: tokio::sync::Mutex::default(),
             salt: random_bytes(),
         }
@@ -112,25 +108,10 @@ impl MysqlPasswordVerifier {
     /// Returns the state of the account at some time after this call began. Concurrent callers
     /// share a lookup that started after their calls.
     async fn account(&self, node: NodeId, user: &str, host: ClientHost) -> AccountLookupResult {
-        let called_at = Instant::now();
-        let slot = {
-            let mut lookups = self.lookups.lock();
-            lookups.retain(|_, slot| Arc::strong_count(slot) > 1);
-            let slot = lookups.entry((node, user.to_owned(), host));
-            slot.or_default().clone()
-        };
-        let mut last = slot.lock().await;
-        if let Some((started_at, result)) = &*last
-            && *started_at > called_at
-        {
-            return result.clone();
-        }
-        let started_at = Instant::now();
-        let result = self
-            .fetch_account(node, user, host, LookupTiming::BeforeLogin)
-            .await;
-        *last = Some((started_at, result.clone()));
-        result
+        let lookup = Box::pin(self.fetch_account(node, user, host, LookupTiming::BeforeLogin));
+        self.lookups
+            .get((node, user.to_owned(), host), lookup)
+            .await
     }
 
     async fn fetch_account(

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use futures_util::stream::BoxStream;
+use futures_util::stream::{self, BoxStream};
 use parking_lot::Mutex;
 use quorate_binlog::TableAffectedRows;
 use quorate_mysql_wire::CACHING_SHA2;
@@ -19,17 +19,18 @@ use quorate_proxy::{
 use quorate_types::{Epoch, Gtid, LogIndex, SchemaChangeSpec};
 use quorate_wire::v1::proxies_server::Proxies;
 use quorate_wire::v1::{
-    CancelledReply, CancelledRequest, CheckSizeReply, CheckSizeRequest, CommitsReply,
-    CommitsRequest, EffectsReply, EffectsRequest, HasSnapshotReply, HasSnapshotRequest,
-    LastExitReply, LastExitRequest, LocalNamesReply, LocalNamesRequest, Nothing, ProxyAccountReply,
-    ProxyAccountRequest, ProxyHoldReply, ProxyUpdate, ProxyView, ShownReply, ShownRequest,
-    commits_reply, effects_reply,
+    AlterReply, AlterRequest, CancelledReply, CancelledRequest, CheckSizeReply, CheckSizeRequest,
+    CommitsReply, CommitsRequest, EffectsReply, EffectsRequest, HasSnapshotReply,
+    HasSnapshotRequest, LastExitReply, LastExitRequest, LocalNamesReply, LocalNamesRequest,
+    Nothing, ProxyAccountReply, ProxyAccountRequest, ProxyHoldReply, ProxyUpdate, ProxyView,
+    ShownReply, ShownRequest, commits_reply, effects_reply,
 };
 use ring::digest;
 use tokio::sync::{Semaphore, watch};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::tickets::TicketKey;
+use super::schema_changes::ProxySchemaChanges;
+use super::tickets::{TicketKey, to_hex};
 use super::updates;
 use crate::core::context::NodeContext;
 use crate::fresh_reads::local_names;
@@ -75,6 +76,7 @@ pub(super) struct ProxiesService {
     context: Arc<NodeContext>,
     handlers: ProxyRequestHandlers,
     tickets: Arc<TicketKey>,
+    schema_changes: Arc<ProxySchemaChanges>,
     views: watch::Receiver<ProxyView>,
     streams: LimitPerAddress,
     requests: LimitPerAddress,
@@ -87,12 +89,14 @@ impl ProxiesService {
         context: &Arc<NodeContext>,
         handlers: ProxyRequestHandlers,
         tickets: Arc<TicketKey>,
+        schema_changes: Arc<ProxySchemaChanges>,
         views: watch::Receiver<ProxyView>,
     ) -> Self {
         Self {
             context: context.clone(),
             handlers,
             tickets,
+            schema_changes,
             views,
             streams: LimitPerAddress::default(),
             requests: LimitPerAddress::default(),
@@ -159,6 +163,13 @@ impl ProxiesService {
 #[tonic::async_trait]
 impl Proxies for ProxiesService {
     type WatchStream = BoxStream<'static, Result<ProxyUpdate, Status>>;
+    type AlterStream = BoxStream<'static, Result<AlterReply, Status>>;
+
+    async fn alter(&self, request: Request<AlterRequest>) -> RpcResult<Self::AlterStream> {
+        let changes = self.schema_changes.clone();
+        let reply = async move { changes.run_step(request.into_inner()).await };
+        Ok(Response::new(stream::once(reply).boxed()))
+    }
 
     async fn watch(
         &self,
@@ -218,18 +229,15 @@ impl Proxies for ProxiesService {
     }
 
     async fn cancelled(&self, request: Request<CancelledRequest>) -> RpcResult<CancelledReply> {
-        let local = self
-            .handlers
-            .interruptions
-            .local_cancelled(*request.get_ref());
-        let lookup = async { Some(local.await.ok()?.into_inner()) };
-        self.respond(&request, "no such demotion is known", lookup)
-            .await
+        // Like the next method, this one only reads memory, and must not wait behind searches of the log.
+        let interruptions = &self.handlers.interruptions;
+        interruptions.local_cancelled(request.into_inner()).await
     }
 
-    async fn last_exit(&self, request: Request<LastExitRequest>) -> RpcResult<LastExitReply> {
-        let lookup = async { Some(self.handlers.interruptions.local_exit().await) };
-        self.respond(&request, "the node is busy", lookup).await
+    async fn last_exit(&self, _: Request<LastExitRequest>) -> RpcResult<LastExitReply> {
+        Ok(Response::new(
+            self.handlers.interruptions.local_exit().await,
+        ))
     }
 
     async fn commits(&self, request: Request<CommitsRequest>) -> RpcResult<CommitsReply> {
@@ -380,12 +388,7 @@ fn without_hashes(account: ClientAccount) -> ProxyAccountReply {
         } else {
             &[]
         };
-        digest::digest(&digest::SHA256, salted)
-            .as_ref()
-            .iter()
-            .map(|byte| format!("{byte:02x}"))
-            .collect::<Vec<_>>()
-            .concat()
+        to_hex(digest::digest(&digest::SHA256, salted).as_ref())
     };
     ProxyAccountReply {
         password_digests: account.password_hashes.iter().map(conceal).collect(),

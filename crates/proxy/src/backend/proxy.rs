@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -32,8 +32,8 @@ use crate::metrics::{PortMetrics, ProxyMetrics, SPLIT_PORT};
 use crate::session_directory::SessionConnection;
 use crate::standalone::STANDALONE;
 use crate::{
-    AccountVerifier, CancelledCommand, ClusterWatch, CommitOutcomes, Interruptions,
-    OnlineSchemaChanges, PeerContacts, StreamConnector,
+    AccountVerifier, AlterTicketIssuer, CancelledCommand, ClusterWatch, CommitOutcomes,
+    Interruptions, OnlineSchemaChanges, PeerContacts, StreamConnector,
 };
 
 /// The upper limit for a hold, whatever duration another node requests.
@@ -101,6 +101,8 @@ pub struct Proxy {
     pub(crate) lock_holders: LockHolders,
     pub(crate) commit_tracker: Arc<ClientCommitTracker>,
     pub(crate) migration: Arc<SharedSessionMigrationState>,
+    /// Set on a node that serves standalone proxies.
+    pub(crate) alter_tickets: OnceLock<Arc<dyn AlterTicketIssuer>>,
 }
 
 /// A handle through which the node pauses its [`Proxy`] for a switchover, drains it for a shutdown,
@@ -249,6 +251,7 @@ impl Proxy {
             lock_holders: lock_holders.clone(),
             commit_tracker: Arc::default(),
             migration: migration.clone(),
+            alter_tickets: OnceLock::new(),
             parts,
         };
         (

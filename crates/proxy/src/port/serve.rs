@@ -8,6 +8,7 @@ use std::sync::Arc;
 use quorate_net::{BoxIo, IncomingConnections, Listener};
 use tokio::io::AsyncWriteExt;
 
+use crate::AlterTicketIssuer;
 use crate::accept::accept_loop;
 use crate::backend::drain::{ConnectionGuard, SHUTDOWN_LABEL};
 use crate::backend::port_kind::PortKind;
@@ -63,8 +64,13 @@ impl Proxy {
         split.await;
     }
 
-    /// Serves the sessions in which standalone proxies run online schema changes, until the future is dropped.
-    pub async fn run_for_standalone(self: Arc<Self>, incoming: IncomingConnections) {
+    /// Serves the sessions in which standalone proxies have online schema changes authorized, until the future is dropped.
+    pub async fn run_for_standalone(
+        self: Arc<Self>,
+        incoming: IncomingConnections,
+        tickets: Arc<dyn AlterTicketIssuer>,
+    ) {
+        self.alter_tickets.get_or_init(|| tickets);
         accept_loop(incoming, "proxies", |client| {
             let (proxy, counted) = (Arc::clone(&self), self.drain.track_connection());
             async move {

@@ -4,12 +4,14 @@
 //! backend connection is used to check the client's privileges, and to read the settings that
 //! determine the meaning of the statement.
 
+mod authorization;
 mod change;
 mod checks;
 mod delegated;
 mod exchange;
 mod info;
 mod quick;
+mod session_copy;
 
 use quorate_sql::split_statements;
 
@@ -25,7 +27,8 @@ use crate::packets::internal_query::read_payload;
 use crate::packets::protocol::{COM_PING, COM_QUERY};
 use crate::packets::response::{ExpectedPacket, MAX_PAYLOAD_LENGTH, error_code, set_more_results};
 use crate::sql::alter::AlterStatement;
-use crate::{OnlineAlterStepResult, OnlineSchemaChanges};
+use crate::{AlterTicketIssuer, OnlineAlterStepResult, OnlineSchemaChanges};
+use authorization::AlterAuthorization;
 use change::PendingSchemaChange;
 use checks::{is_table_shared, may_split, resolve_alteration};
 use exchange::prepare_exchange;
@@ -84,6 +87,12 @@ impl<'a> SchemaChanges<'a> {
     fn table_changes(&self) -> &'a dyn OnlineSchemaChanges {
         let changes = self.proxy.parts.table_changes.as_deref();
         changes.expect("ALTER statements are intercepted only if online schema changes are enabled")
+    }
+
+    /// Returns the issuer if this session is a standalone proxy's request for a ticket.
+    fn ticket_issuer(&self) -> Option<&'a dyn AlterTicketIssuer> {
+        let issuer = self.proxy.alter_tickets.get()?;
+        AlterAuthorization::is_requested_in(&self.account.login).then_some(&**issuer)
     }
 
     /// Executes a command that contains `ALTER TABLE` or `CREATE INDEX`, either as an online schema
@@ -192,6 +201,9 @@ impl<'a> SchemaChanges<'a> {
         };
         let outcome = self.try_online(relay, &statement, text, command).await?;
         match (outcome, statement.exchanged_tables()) {
+            (AlterOutcome::Plain(reason), _) if self.ticket_issuer().is_some() => Ok(
+                AlterOutcome::Response(AlterAuthorization::Plain(reason).into_payload()),
+            ),
             (AlterOutcome::Plain(reason), Some(tables)) => {
                 let may_rebuild = self.table_changes().allows_plain_alter();
                 prepare_exchange(relay, statement.sql, tables, reason, may_rebuild).await
@@ -256,10 +268,29 @@ impl<'a> SchemaChanges<'a> {
         if let Some(outcome) = try_statement(relay, &instant, &NOT_INSTANT_ERRORS).await? {
             return Ok(outcome);
         }
+        self.start_change(relay, change, text, command).await
+    }
+
+    /// Runs a change for which the server has checked the session's privileges.
+    async fn start_change(
+        &mut self,
+        relay: &mut SessionRelay<'_>,
+        mut change: Box<PendingSchemaChange>,
+        text: &[u8],
+        command: &[u8],
+    ) -> Result<AlterOutcome, Interrupt> {
+        if let Some(issuer) = self.ticket_issuer() {
+            let ticket = issuer.authorize(&change.ticket, &change.alteration);
+            return Ok(AlterOutcome::Response(
+                AlterAuthorization::Ticket(ticket).into_payload(),
+            ));
+        }
         if self.proxy.is_standalone() {
-            return delegated::alter(relay, self.account, settings, text)
-                .await
-                .map(AlterOutcome::Response);
+            match delegated::authorize(relay, self.account, self.table_changes(), text).await? {
+                AlterAuthorization::Ticket(ticket) => change.ticket = ticket,
+                AlterAuthorization::Plain(reason) => return Ok(AlterOutcome::Plain(reason)),
+                AlterAuthorization::Final(response) => return Ok(AlterOutcome::Response(response)),
+            }
         }
         change.mark_authorized();
         self.finish_change(relay, change, command).await

@@ -344,22 +344,7 @@ impl OnlineSchemaChanges for SchemaChangeClient {
         ticket: &'a str,
         alteration: &'a SchemaChangeSpec,
     ) -> BoxFuture<'a, Option<OnlineAlterStepResult>> {
-        let wire_step = match step {
-            OnlineAlterStep::CheckSize => Step::Look,
-            OnlineAlterStep::DryRun => Step::Try,
-            OnlineAlterStep::Start => Step::Start,
-            OnlineAlterStep::Wait => Step::Wait,
-            OnlineAlterStep::Stop => Step::Stop,
-        };
-        let request = AlterRequest {
-            step: wire_step.into(),
-            ticket: ticket.to_owned(),
-            schema: alteration.schema.clone(),
-            table: alteration.table.clone(),
-            change: alteration.change.clone(),
-            settings: alteration.settings.clone().into_iter().collect(),
-            locked_tables: Vec::new(),
-        };
+        let request = step.to_request(ticket, alteration);
         async move {
             match self.send_to_primary(request).await {
                 Ok(reply) => self.to_proxy_answer(reply),

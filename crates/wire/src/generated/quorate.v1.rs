@@ -8352,6 +8352,575 @@ pub mod reads_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ExecuteWithRequest {
+    /// The settings of new sessions on the primary, by name. One more entry repeats `history` for
+    /// older nodes.
+    #[prost(map = "string, string", tag = "1")]
+    pub settings: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// The GTID of the previous statement, which ran with different settings and which the server must
+    /// execute first. Empty if there is none.
+    #[prost(string, tag = "2")]
+    pub after: ::prost::alloc::string::String,
+    /// The settings history, which includes the values that only the statement's own session had.
+    /// Unset by older nodes.
+    #[prost(message, optional, tag = "3")]
+    pub history: ::core::option::Option<SettingsHistory>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExecuteWithReply {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AlterRequest {
+    #[prost(enumeration = "alter_request::Step", tag = "1")]
+    pub step: i32,
+    /// A unique id of the schema change.
+    #[prost(string, tag = "2")]
+    pub ticket: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub schema: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub table: ::prost::alloc::string::String,
+    /// The part of the statement that follows `ALTER TABLE name`.
+    #[prost(string, tag = "5")]
+    pub change: ::prost::alloc::string::String,
+    /// The variables of the client's session, by name.
+    #[prost(map = "string, string", tag = "6")]
+    pub settings: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// The tables for STEP_FIND_READER, as `schema.table` without quotes.
+    #[prost(string, repeated, tag = "7")]
+    pub locked_tables: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Nested message and enum types in `AlterRequest`.
+pub mod alter_request {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Step {
+        Unspecified = 0,
+        /// Check whether the table is large enough for an online schema change. Nothing is modified.
+        Look = 1,
+        /// Check whether the change has to touch the table's rows. By now, the client's server has
+        /// checked its privileges.
+        Try = 2,
+        Start = 3,
+        Wait = 4,
+        Stop = 5,
+        /// Sent by the primary's node to a replica's before a cutover: find a client that keeps one of
+        /// `locked_tables` locked. The reply is ANSWER_LATER with its description, or ANSWER_NEXT_STEP.
+        FindReader = 6,
+    }
+    impl Step {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unspecified => "STEP_UNSPECIFIED",
+                Self::Look => "STEP_LOOK",
+                Self::Try => "STEP_TRY",
+                Self::Start => "STEP_START",
+                Self::Wait => "STEP_WAIT",
+                Self::Stop => "STEP_STOP",
+                Self::FindReader => "STEP_FIND_READER",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "STEP_UNSPECIFIED" => Some(Self::Unspecified),
+                "STEP_LOOK" => Some(Self::Look),
+                "STEP_TRY" => Some(Self::Try),
+                "STEP_START" => Some(Self::Start),
+                "STEP_WAIT" => Some(Self::Wait),
+                "STEP_STOP" => Some(Self::Stop),
+                "STEP_FIND_READER" => Some(Self::FindReader),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AlterReply {
+    #[prost(enumeration = "alter_reply::Answer", tag = "1")]
+    pub answer: i32,
+    #[prost(string, tag = "2")]
+    pub ticket: ::prost::alloc::string::String,
+    /// The MySQL error code of a failure, followed by its SQLSTATE and message.
+    #[prost(uint32, tag = "3")]
+    pub code: u32,
+    #[prost(string, tag = "4")]
+    pub state: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub message: ::prost::alloc::string::String,
+    /// For ANSWER_NEXT_STEP after STEP_TRY, the estimated duration of a plain ALTER TABLE. Absent if
+    /// that would block writes.
+    #[prost(uint64, optional, tag = "6")]
+    pub plain_estimate_ms: ::core::option::Option<u64>,
+}
+/// Nested message and enum types in `AlterReply`.
+pub mod alter_reply {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Answer {
+        Unspecified = 0,
+        /// Send the client's statement to the server unchanged. `message` gives the reason.
+        Plain = 1,
+        /// Continue with the next step.
+        NextStep = 2,
+        /// Another schema change must finish first. Retry later.
+        Later = 3,
+        /// The change is running under `ticket`. If an earlier client requested the same change, this is
+        /// that client's ticket.
+        Runs = 4,
+        Changed = 5,
+        Failed = 6,
+        /// The change is possible only as a plain ALTER TABLE. `message` gives the reason.
+        Unsuitable = 7,
+        /// The primary knows no schema change with this ticket.
+        Unknown = 8,
+    }
+    impl Answer {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unspecified => "ANSWER_UNSPECIFIED",
+                Self::Plain => "ANSWER_PLAIN",
+                Self::NextStep => "ANSWER_NEXT_STEP",
+                Self::Later => "ANSWER_LATER",
+                Self::Runs => "ANSWER_RUNS",
+                Self::Changed => "ANSWER_CHANGED",
+                Self::Failed => "ANSWER_FAILED",
+                Self::Unsuitable => "ANSWER_UNSUITABLE",
+                Self::Unknown => "ANSWER_UNKNOWN",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "ANSWER_UNSPECIFIED" => Some(Self::Unspecified),
+                "ANSWER_PLAIN" => Some(Self::Plain),
+                "ANSWER_NEXT_STEP" => Some(Self::NextStep),
+                "ANSWER_LATER" => Some(Self::Later),
+                "ANSWER_RUNS" => Some(Self::Runs),
+                "ANSWER_CHANGED" => Some(Self::Changed),
+                "ANSWER_FAILED" => Some(Self::Failed),
+                "ANSWER_UNSUITABLE" => Some(Self::Unsuitable),
+                "ANSWER_UNKNOWN" => Some(Self::Unknown),
+                _ => None,
+            }
+        }
+    }
+}
+/// Generated client implementations.
+pub mod statements_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Coordination of DDL and other statements that every server executes itself instead of applying
+    /// row events. It requires a node certificate.
+    #[derive(Debug, Clone)]
+    pub struct StatementsClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl StatementsClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> StatementsClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> StatementsClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            StatementsClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Temporarily makes this node's applier execute the next statements with the given settings. A
+        /// node refuses while its server is lagging. Older nodes do not implement this method.
+        pub async fn execute_with(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ExecuteWithRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ExecuteWithReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.v1.Statements/ExecuteWith",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.v1.Statements", "ExecuteWith"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Sent by a proxy to the primary's node to run a client's ALTER TABLE as an online schema change.
+        /// Every step is safe to repeat, even on the next primary. Older nodes do not implement this
+        /// method.
+        pub async fn alter(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AlterRequest>,
+        ) -> std::result::Result<tonic::Response<super::AlterReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.v1.Statements/Alter",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.v1.Statements", "Alter"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod statements_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with StatementsServer.
+    #[async_trait]
+    pub trait Statements: std::marker::Send + std::marker::Sync + 'static {
+        /// Temporarily makes this node's applier execute the next statements with the given settings. A
+        /// node refuses while its server is lagging. Older nodes do not implement this method.
+        async fn execute_with(
+            &self,
+            request: tonic::Request<super::ExecuteWithRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ExecuteWithReply>,
+            tonic::Status,
+        >;
+        /// Sent by a proxy to the primary's node to run a client's ALTER TABLE as an online schema change.
+        /// Every step is safe to repeat, even on the next primary. Older nodes do not implement this
+        /// method.
+        async fn alter(
+            &self,
+            request: tonic::Request<super::AlterRequest>,
+        ) -> std::result::Result<tonic::Response<super::AlterReply>, tonic::Status>;
+    }
+    /// Coordination of DDL and other statements that every server executes itself instead of applying
+    /// row events. It requires a node certificate.
+    #[derive(Debug)]
+    pub struct StatementsServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> StatementsServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for StatementsServer<T>
+    where
+        T: Statements,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/quorate.v1.Statements/ExecuteWith" => {
+                    #[allow(non_camel_case_types)]
+                    struct ExecuteWithSvc<T: Statements>(pub Arc<T>);
+                    impl<
+                        T: Statements,
+                    > tonic::server::UnaryService<super::ExecuteWithRequest>
+                    for ExecuteWithSvc<T> {
+                        type Response = super::ExecuteWithReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ExecuteWithRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Statements>::execute_with(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ExecuteWithSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.v1.Statements/Alter" => {
+                    #[allow(non_camel_case_types)]
+                    struct AlterSvc<T: Statements>(pub Arc<T>);
+                    impl<T: Statements> tonic::server::UnaryService<super::AlterRequest>
+                    for AlterSvc<T> {
+                        type Response = super::AlterReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AlterRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Statements>::alter(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AlterSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for StatementsServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "quorate.v1.Statements";
+    impl<T> tonic::server::NamedService for StatementsServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Nothing {}
 /// A field is unset if it has not changed. The first update has a view and the programs.
@@ -8600,6 +9169,7 @@ pub mod proxies_client {
     use tonic::codegen::http::Uri;
     /// The only service that a standalone proxy can reach, on `listen.proxies`. Its callers are not
     /// trusted (decision 13), so no reply may contain SQL text, a message of mysqld or a password hash.
+    /// The exception is the error of a schema change, for the holder of its ticket.
     #[derive(Debug, Clone)]
     pub struct ProxiesClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -8947,6 +9517,30 @@ pub mod proxies_client {
                 .insert(GrpcMethod::new("quorate.v1.Proxies", "CheckSize"));
             self.inner.unary(req, path, codec).await
         }
+        /// Runs a step of an online schema change, from STEP_TRY to STEP_STOP. The ticket must be one that
+        /// a node has signed for this change. Any node forwards the step to the primary. The stream has one
+        /// message, which can take minutes. Releases up to 0.4.0 do not implement this method.
+        pub async fn alter(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AlterRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::AlterReply>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/quorate.v1.Proxies/Alter");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("quorate.v1.Proxies", "Alter"));
+            self.inner.server_streaming(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -9031,9 +9625,23 @@ pub mod proxies_server {
             &self,
             request: tonic::Request<super::CheckSizeRequest>,
         ) -> std::result::Result<tonic::Response<super::CheckSizeReply>, tonic::Status>;
+        /// Server streaming response type for the Alter method.
+        type AlterStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::AlterReply, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Runs a step of an online schema change, from STEP_TRY to STEP_STOP. The ticket must be one that
+        /// a node has signed for this change. Any node forwards the step to the primary. The stream has one
+        /// message, which can take minutes. Releases up to 0.4.0 do not implement this method.
+        async fn alter(
+            &self,
+            request: tonic::Request<super::AlterRequest>,
+        ) -> std::result::Result<tonic::Response<Self::AlterStream>, tonic::Status>;
     }
     /// The only service that a standalone proxy can reach, on `listen.proxies`. Its callers are not
     /// trusted (decision 13), so no reply may contain SQL text, a message of mysqld or a password hash.
+    /// The exception is the error of a schema change, for the holder of its ticket.
     #[derive(Debug)]
     pub struct ProxiesServer<T> {
         inner: Arc<T>,
@@ -9637,6 +10245,52 @@ pub mod proxies_server {
                     };
                     Box::pin(fut)
                 }
+                "/quorate.v1.Proxies/Alter" => {
+                    #[allow(non_camel_case_types)]
+                    struct AlterSvc<T: Proxies>(pub Arc<T>);
+                    impl<
+                        T: Proxies,
+                    > tonic::server::ServerStreamingService<super::AlterRequest>
+                    for AlterSvc<T> {
+                        type Response = super::AlterReply;
+                        type ResponseStream = T::AlterStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AlterRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Proxies>::alter(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AlterSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
                 _ => {
                     Box::pin(async move {
                         let mut response = http::Response::new(
@@ -9674,575 +10328,6 @@ pub mod proxies_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "quorate.v1.Proxies";
     impl<T> tonic::server::NamedService for ProxiesServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
-    }
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ExecuteWithRequest {
-    /// The settings of new sessions on the primary, by name. One more entry repeats `history` for
-    /// older nodes.
-    #[prost(map = "string, string", tag = "1")]
-    pub settings: ::std::collections::HashMap<
-        ::prost::alloc::string::String,
-        ::prost::alloc::string::String,
-    >,
-    /// The GTID of the previous statement, which ran with different settings and which the server must
-    /// execute first. Empty if there is none.
-    #[prost(string, tag = "2")]
-    pub after: ::prost::alloc::string::String,
-    /// The settings history, which includes the values that only the statement's own session had.
-    /// Unset by older nodes.
-    #[prost(message, optional, tag = "3")]
-    pub history: ::core::option::Option<SettingsHistory>,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ExecuteWithReply {}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct AlterRequest {
-    #[prost(enumeration = "alter_request::Step", tag = "1")]
-    pub step: i32,
-    /// A unique id of the schema change.
-    #[prost(string, tag = "2")]
-    pub ticket: ::prost::alloc::string::String,
-    #[prost(string, tag = "3")]
-    pub schema: ::prost::alloc::string::String,
-    #[prost(string, tag = "4")]
-    pub table: ::prost::alloc::string::String,
-    /// The part of the statement that follows `ALTER TABLE name`.
-    #[prost(string, tag = "5")]
-    pub change: ::prost::alloc::string::String,
-    /// The variables of the client's session, by name.
-    #[prost(map = "string, string", tag = "6")]
-    pub settings: ::std::collections::HashMap<
-        ::prost::alloc::string::String,
-        ::prost::alloc::string::String,
-    >,
-    /// The tables for STEP_FIND_READER, as `schema.table` without quotes.
-    #[prost(string, repeated, tag = "7")]
-    pub locked_tables: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-}
-/// Nested message and enum types in `AlterRequest`.
-pub mod alter_request {
-    #[derive(
-        Clone,
-        Copy,
-        Debug,
-        PartialEq,
-        Eq,
-        Hash,
-        PartialOrd,
-        Ord,
-        ::prost::Enumeration
-    )]
-    #[repr(i32)]
-    pub enum Step {
-        Unspecified = 0,
-        /// Check whether the table is large enough for an online schema change. Nothing is modified.
-        Look = 1,
-        /// Check whether the change has to touch the table's rows. By now, the client's server has
-        /// checked its privileges.
-        Try = 2,
-        Start = 3,
-        Wait = 4,
-        Stop = 5,
-        /// Sent by the primary's node to a replica's before a cutover: find a client that keeps one of
-        /// `locked_tables` locked. The reply is ANSWER_LATER with its description, or ANSWER_NEXT_STEP.
-        FindReader = 6,
-    }
-    impl Step {
-        /// String value of the enum field names used in the ProtoBuf definition.
-        ///
-        /// The values are not transformed in any way and thus are considered stable
-        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-        pub fn as_str_name(&self) -> &'static str {
-            match self {
-                Self::Unspecified => "STEP_UNSPECIFIED",
-                Self::Look => "STEP_LOOK",
-                Self::Try => "STEP_TRY",
-                Self::Start => "STEP_START",
-                Self::Wait => "STEP_WAIT",
-                Self::Stop => "STEP_STOP",
-                Self::FindReader => "STEP_FIND_READER",
-            }
-        }
-        /// Creates an enum from field names used in the ProtoBuf definition.
-        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-            match value {
-                "STEP_UNSPECIFIED" => Some(Self::Unspecified),
-                "STEP_LOOK" => Some(Self::Look),
-                "STEP_TRY" => Some(Self::Try),
-                "STEP_START" => Some(Self::Start),
-                "STEP_WAIT" => Some(Self::Wait),
-                "STEP_STOP" => Some(Self::Stop),
-                "STEP_FIND_READER" => Some(Self::FindReader),
-                _ => None,
-            }
-        }
-    }
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct AlterReply {
-    #[prost(enumeration = "alter_reply::Answer", tag = "1")]
-    pub answer: i32,
-    #[prost(string, tag = "2")]
-    pub ticket: ::prost::alloc::string::String,
-    /// The MySQL error code of a failure, followed by its SQLSTATE and message.
-    #[prost(uint32, tag = "3")]
-    pub code: u32,
-    #[prost(string, tag = "4")]
-    pub state: ::prost::alloc::string::String,
-    #[prost(string, tag = "5")]
-    pub message: ::prost::alloc::string::String,
-    /// For ANSWER_NEXT_STEP after STEP_TRY, the estimated duration of a plain ALTER TABLE. Absent if
-    /// that would block writes.
-    #[prost(uint64, optional, tag = "6")]
-    pub plain_estimate_ms: ::core::option::Option<u64>,
-}
-/// Nested message and enum types in `AlterReply`.
-pub mod alter_reply {
-    #[derive(
-        Clone,
-        Copy,
-        Debug,
-        PartialEq,
-        Eq,
-        Hash,
-        PartialOrd,
-        Ord,
-        ::prost::Enumeration
-    )]
-    #[repr(i32)]
-    pub enum Answer {
-        Unspecified = 0,
-        /// Send the client's statement to the server unchanged. `message` gives the reason.
-        Plain = 1,
-        /// Continue with the next step.
-        NextStep = 2,
-        /// Another schema change must finish first. Retry later.
-        Later = 3,
-        /// The change is running under `ticket`. If an earlier client requested the same change, this is
-        /// that client's ticket.
-        Runs = 4,
-        Changed = 5,
-        Failed = 6,
-        /// The change is possible only as a plain ALTER TABLE. `message` gives the reason.
-        Unsuitable = 7,
-        /// The primary knows no schema change with this ticket.
-        Unknown = 8,
-    }
-    impl Answer {
-        /// String value of the enum field names used in the ProtoBuf definition.
-        ///
-        /// The values are not transformed in any way and thus are considered stable
-        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-        pub fn as_str_name(&self) -> &'static str {
-            match self {
-                Self::Unspecified => "ANSWER_UNSPECIFIED",
-                Self::Plain => "ANSWER_PLAIN",
-                Self::NextStep => "ANSWER_NEXT_STEP",
-                Self::Later => "ANSWER_LATER",
-                Self::Runs => "ANSWER_RUNS",
-                Self::Changed => "ANSWER_CHANGED",
-                Self::Failed => "ANSWER_FAILED",
-                Self::Unsuitable => "ANSWER_UNSUITABLE",
-                Self::Unknown => "ANSWER_UNKNOWN",
-            }
-        }
-        /// Creates an enum from field names used in the ProtoBuf definition.
-        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-            match value {
-                "ANSWER_UNSPECIFIED" => Some(Self::Unspecified),
-                "ANSWER_PLAIN" => Some(Self::Plain),
-                "ANSWER_NEXT_STEP" => Some(Self::NextStep),
-                "ANSWER_LATER" => Some(Self::Later),
-                "ANSWER_RUNS" => Some(Self::Runs),
-                "ANSWER_CHANGED" => Some(Self::Changed),
-                "ANSWER_FAILED" => Some(Self::Failed),
-                "ANSWER_UNSUITABLE" => Some(Self::Unsuitable),
-                "ANSWER_UNKNOWN" => Some(Self::Unknown),
-                _ => None,
-            }
-        }
-    }
-}
-/// Generated client implementations.
-pub mod statements_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// Coordination of DDL and other statements that every server executes itself instead of applying
-    /// row events. It requires a node certificate.
-    #[derive(Debug, Clone)]
-    pub struct StatementsClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl StatementsClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
-    impl<T> StatementsClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> StatementsClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            StatementsClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// Temporarily makes this node's applier execute the next statements with the given settings. A
-        /// node refuses while its server is lagging. Older nodes do not implement this method.
-        pub async fn execute_with(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ExecuteWithRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ExecuteWithReply>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quorate.v1.Statements/ExecuteWith",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.v1.Statements", "ExecuteWith"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Sent by a proxy to the primary's node to run a client's ALTER TABLE as an online schema change.
-        /// Every step is safe to repeat, even on the next primary. Older nodes do not implement this
-        /// method.
-        pub async fn alter(
-            &mut self,
-            request: impl tonic::IntoRequest<super::AlterRequest>,
-        ) -> std::result::Result<tonic::Response<super::AlterReply>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quorate.v1.Statements/Alter",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quorate.v1.Statements", "Alter"));
-            self.inner.unary(req, path, codec).await
-        }
-    }
-}
-/// Generated server implementations.
-pub mod statements_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with StatementsServer.
-    #[async_trait]
-    pub trait Statements: std::marker::Send + std::marker::Sync + 'static {
-        /// Temporarily makes this node's applier execute the next statements with the given settings. A
-        /// node refuses while its server is lagging. Older nodes do not implement this method.
-        async fn execute_with(
-            &self,
-            request: tonic::Request<super::ExecuteWithRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ExecuteWithReply>,
-            tonic::Status,
-        >;
-        /// Sent by a proxy to the primary's node to run a client's ALTER TABLE as an online schema change.
-        /// Every step is safe to repeat, even on the next primary. Older nodes do not implement this
-        /// method.
-        async fn alter(
-            &self,
-            request: tonic::Request<super::AlterRequest>,
-        ) -> std::result::Result<tonic::Response<super::AlterReply>, tonic::Status>;
-    }
-    /// Coordination of DDL and other statements that every server executes itself instead of applying
-    /// row events. It requires a node certificate.
-    #[derive(Debug)]
-    pub struct StatementsServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> StatementsServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for StatementsServer<T>
-    where
-        T: Statements,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/quorate.v1.Statements/ExecuteWith" => {
-                    #[allow(non_camel_case_types)]
-                    struct ExecuteWithSvc<T: Statements>(pub Arc<T>);
-                    impl<
-                        T: Statements,
-                    > tonic::server::UnaryService<super::ExecuteWithRequest>
-                    for ExecuteWithSvc<T> {
-                        type Response = super::ExecuteWithReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::ExecuteWithRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Statements>::execute_with(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ExecuteWithSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quorate.v1.Statements/Alter" => {
-                    #[allow(non_camel_case_types)]
-                    struct AlterSvc<T: Statements>(pub Arc<T>);
-                    impl<T: Statements> tonic::server::UnaryService<super::AlterRequest>
-                    for AlterSvc<T> {
-                        type Response = super::AlterReply;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::AlterRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Statements>::alter(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = AlterSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
-        }
-    }
-    impl<T> Clone for StatementsServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "quorate.v1.Statements";
-    impl<T> tonic::server::NamedService for StatementsServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

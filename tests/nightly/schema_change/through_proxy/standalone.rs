@@ -1,31 +1,147 @@
-//! A standalone proxy leaves an online schema change to the primary's node, with the client's own account.
+//! A standalone proxy runs an online schema change with the client's own account and settings, and learns its result.
 
-use quorate_tests::{Cluster, SqlClient, SqlError, eventually};
-use quorate_types::NodeId;
+use quorate_tests::{
+    Cluster, Release, Signal, SqlClient, SqlError, eventually, messages, released_binary,
+};
 
-use super::{TIMEOUT, create_large_table, indexes, resume, start_and_pause, start_cluster};
+use super::{
+    TIMEOUT, create_large_table, indexes, restart_node, resume, start_and_pause, start_cluster,
+    start_version, start_with_policy,
+};
+use crate::BINARY;
 
 const ALTER: &str = "ALTER TABLE t ADD INDEX by_name (name)";
 
-/// Returns once the session and its copy both wait for the change on the new primary.
-async fn switch_over_with_change(cluster: &Cluster, node: NodeId) {
+#[tokio::test]
+async fn change_has_the_settings_and_the_role_of_its_session() {
+    let (cluster, _certs) = start_with_policy("alter-settings", 1, "online_or_plain").await;
+    let proxy = cluster.start_proxy().await;
+    let mut root = cluster
+        .node(cluster.wait_for_primary(TIMEOUT).await)
+        .root()
+        .await;
+    root.run_all(&[
+        "CREATE ROLE `schlüssel`",
+        "CREATE USER deploy IDENTIFIED BY 'deploy'",
+        "GRANT ALL ON app.* TO `schlüssel`",
+        "GRANT `schlüssel` TO deploy",
+        "CREATE DATABASE plain",
+        "USE plain",
+    ])
+    .await;
+    create_large_table(&mut root, "t").await;
+    create_large_table(&mut proxy.connect().await, "t").await;
+    let mut sql = proxy.connect_to_socket("deploy", "deploy").await.unwrap();
+    sql.run_all(&["SET ROLE ALL; USE app"]).await;
+    for (setting, change) in [
+        ("foreign_key_checks = 0", "ADD INDEX (n)"),
+        (
+            "NAMES utf8mb4, character_set_results = NULL",
+            "MODIFY n BIGINT COMMENT 'größe'",
+        ),
+        (
+            "sql_mode = CONCAT('ALLOW_', 'INVALID_DATES')",
+            "ADD d DATE DEFAULT '2026-02-31', FORCE",
+        ),
+        (
+            "time_zone = '+09:00', wait_timeout = GREATEST(1, 90)",
+            "MODIFY at DATETIME",
+        ),
+        ("NAMES latin1", "MODIFY n INT"),
+    ] {
+        let file = format!("SET {setting}; ALTER TABLE t {change}");
+        let info = sql.run_for_info(&file).await.expect(&file);
+        assert!(info.ends_with("Quorate: online"), "{file}: {info}");
+        root.run_all(&[&file]).await;
+        for read in ["SHOW CREATE TABLE t", "SELECT MAX(at) FROM t"] {
+            assert_eq!(sql.rows(read).await, root.rows(read).await, "{file}");
+        }
+    }
+    root.run_all(&[
+        "CREATE USER single WITH MAX_USER_CONNECTIONS 1",
+        "GRANT ALL ON app.* TO single",
+    ])
+    .await;
+    let mut single = proxy.connect_to_socket("single", "").await.unwrap();
+    let info = single
+        .run_for_info("ALTER TABLE app.t DROP d, FORCE")
+        .await
+        .unwrap();
+    assert!(info.contains("Quorate: not online"), "{info}");
+    cluster.stop();
+}
+
+#[tokio::test]
+async fn client_gets_its_result_whichever_node_is_lost() {
+    let (mut cluster, _certs) = start_cluster("alter-lost-node").await;
+    let proxy = cluster.start_proxy().await;
+    create_large_table(&mut proxy.connect().await, "t").await;
+    // A repeated statement would add another index.
+    for (signal, is_proxy_frozen, expected) in [
+        (Signal::KILL, false, "n"),
+        (Signal::TERM, false, "n,n_2"),
+        (Signal::KILL, true, "n,n_2,n_3"),
+    ] {
+        let primary = cluster.wait_for_primary(TIMEOUT).await;
+        let pending = start_and_pause(
+            &cluster,
+            proxy.connect().await,
+            "ALTER TABLE t ADD INDEX (n)",
+        )
+        .await;
+        if is_proxy_frozen {
+            proxy.signal(Signal::STOP);
+        }
+        cluster.node(primary).signal(signal);
+        cluster.node_mut(primary).wait_for_exit(TIMEOUT).await;
+        cluster.kill_node(primary).await;
+        resume(&cluster).await;
+        assert!(eventually(TIMEOUT, async || indexes(&cluster).await == expected).await);
+        proxy.signal(Signal::CONT);
+        let result = pending.await.unwrap().1;
+        assert_eq!(
+            (result, indexes(&cluster).await.as_str()),
+            (Ok(()), expected)
+        );
+        restart_node(&mut cluster, primary).await;
+    }
+    cluster.stop();
+}
+
+#[tokio::test]
+async fn change_needs_the_privilege_and_can_be_killed() {
+    check_privileges_and_kills(BINARY, BINARY).await;
+}
+
+#[tokio::test]
+async fn released_proxy_and_nodes_work_during_an_upgrade() {
+    let old = released_binary(Release::V0_4_0).await;
+    check_privileges_and_kills(&old, BINARY).await;
+    check_privileges_and_kills(BINARY, &old).await;
+}
+
+/// Switches over, and returns once this many connections wait for the change on the new primary.
+async fn switch_over_with_change(
+    cluster: &Cluster,
+    node: quorate_types::NodeId,
+    connections: &str,
+) {
     cluster.switch_over(node).await;
     let mut root = cluster.node(node).root().await;
     let waiting = "SELECT COUNT(*) FROM performance_schema.processlist WHERE USER = 'app' AND STATE = 'User sleep'";
     assert!(
         eventually(TIMEOUT, async || root.value(waiting).await.as_deref()
-            == Ok("2"))
+            == Ok(connections))
         .await
     );
 }
 
-#[tokio::test]
-async fn change_needs_the_privilege_and_can_be_killed() {
-    let (cluster, _certs) = start_cluster("alter-standalone").await;
-    let (proxy, primary) = (
-        cluster.start_proxy().await,
-        cluster.wait_for_primary(TIMEOUT).await,
-    );
+async fn check_privileges_and_kills(node_binary: &str, proxy_binary: &str) {
+    // With release 0.4.0 on either side, a copy of the session waits for the change too.
+    let has_copy = node_binary != proxy_binary;
+    let (cluster, _certs) = start_version(node_binary, "alter-standalone", 3, "online").await;
+    let proxy = cluster.start_proxy_of(proxy_binary).await;
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
     let mut killer = proxy.connect().await;
     create_large_table(&mut killer, "t").await;
     cluster
@@ -36,7 +152,7 @@ async fn change_needs_the_privilege_and_can_be_killed() {
         .await;
     let mut reader = SqlClient::connect_as(proxy.read_write, "reader", None, Some("app"))
         .await
-        .unwrap();
+        .expect("the session has failed");
     assert!(matches!(
         reader.run(ALTER).await,
         Err(SqlError::Server { code: 1142, .. })
@@ -50,22 +166,28 @@ async fn change_needs_the_privilege_and_can_be_killed() {
         let mut sql = proxy.connect().await;
         let id = match new_primary {
             Some(_) => sql.driver_id().to_string(),
-            None => sql.value("SELECT CONNECTION_ID()").await.unwrap(),
+            None => sql
+                .value("SELECT CONNECTION_ID()")
+                .await
+                .expect("the session has failed"),
         };
         let pending = start_and_pause(&cluster, sql, ALTER).await;
         if let Some(node) = new_primary {
-            switch_over_with_change(&cluster, node).await;
+            switch_over_with_change(&cluster, node, if has_copy { "2" } else { "1" }).await;
         }
         killer.run_all(&[&format!("{kill} {id}")]).await;
         let result = tokio::time::timeout(TIMEOUT, pending)
             .await
-            .unwrap()
-            .unwrap()
+            .expect("the session has failed")
+            .expect("the session has failed")
             .1;
-        assert!(
-            matches!(result, Err(SqlError::Server { code: 1317, .. })),
-            "{kill}: {result:?}"
-        );
+        let is_cancelled = match (kill, has_copy) {
+            ("KILL CONNECTION", false) => {
+                matches!(&result, Err(SqlError::Unknown(text)) if text.contains(messages::TABLE_UNCHANGED))
+            }
+            _ => matches!(result, Err(SqlError::Server { code: 1317, .. })),
+        };
+        assert!(is_cancelled, "{kill}: {result:?}");
     }
 
     let pending = start_and_pause(
@@ -76,7 +198,7 @@ async fn change_needs_the_privilege_and_can_be_killed() {
     .await;
     cluster.switch_over(cluster.others(primary)[0]).await;
     resume(&cluster).await;
-    let (mut sql, result) = pending.await.unwrap();
+    let (mut sql, result) = pending.await.expect("the session has failed");
     assert_eq!((result, indexes(&cluster).await.as_str()), (Ok(()), "by_n"));
     sql.run_all(&["DELETE FROM t LIMIT 1"]).await;
     cluster.stop();

@@ -30,8 +30,8 @@ const WAIT_RETRY_DELAY: Duration = Duration::from_millis(250);
 /// The progress of one online schema change that a client has requested.
 #[derive(Debug)]
 pub(super) struct PendingSchemaChange {
-    alteration: SchemaChangeSpec,
-    ticket: String,
+    pub(super) alteration: SchemaChangeSpec,
+    pub(super) ticket: String,
     /// The step to request next, or the step whose response is outstanding.
     step: OnlineAlterStep,
     /// Whether the client's statement was interrupted with `KILL QUERY`.
@@ -82,6 +82,10 @@ impl PendingSchemaChange {
         changes: &dyn OnlineSchemaChanges,
         relay: &mut SessionRelay<'_>,
     ) -> Result<OnlineAlterStepResult, Interrupt> {
+        // A `KILL` that arrives between two wait queries interrupts neither.
+        let identity = relay.tracker.identity.clone();
+        let is_marked = || identity.command.cancellation().is_some();
+        self.is_cancelled |= is_marked();
         let (is_killed, is_done) = (AtomicBool::new(self.is_cancelled), AtomicBool::new(false));
         // Mark the session idle, because a switchover need not wait for the change.
         relay.tracker.pause.set_busy(false);
@@ -94,7 +98,7 @@ impl PendingSchemaChange {
         let run_wait_query = async {
             while !is_done.load(Ordering::Relaxed) {
                 let was_killed = wait_for_kill(server).await?;
-                is_killed.fetch_or(was_killed, Ordering::Relaxed);
+                is_killed.fetch_or(was_killed || is_marked(), Ordering::Relaxed);
             }
             io::Result::Ok(())
         };
@@ -231,9 +235,16 @@ pub(super) async fn wait_for_kill(server: &mut BackendSession) -> io::Result<boo
     Ok(was_killed)
 }
 
+pub(super) fn interruption_error() -> ServerError {
+    ServerError::new(
+        ServerError::INTERRUPTED,
+        "70100",
+        "Query execution was interrupted",
+    )
+}
+
 fn interrupted() -> OnlineAlterStepResult {
-    let text = "Query execution was interrupted";
-    OnlineAlterStepResult::Failed(ServerError::new(ServerError::INTERRUPTED, "70100", text))
+    OnlineAlterStepResult::Failed(interruption_error())
 }
 
 #[cfg(test)]

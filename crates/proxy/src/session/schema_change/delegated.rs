@@ -1,7 +1,7 @@
-//! A standalone proxy's online schema change.
+//! Has a node authorize a standalone proxy's online schema change.
 //!
 //! A node alters the table with its own account, so it cannot take a proxy's word for the client's privileges. The proxy
-//! therefore sends the statement in a copy of the session to the read-write port of the primary's node.
+//! therefore sends the statement in a copy of the session to the port of the primary's node, which executes it at most once.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -10,186 +10,209 @@ use quorate_mysql_wire::ServerError;
 use quorate_types::{NodeId, Role};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::change::wait_for_kill;
+use super::authorization::AlterAuthorization;
+use super::change::{interruption_error, wait_for_kill};
 use super::client_query;
+use super::session_copy::{SessionCopyError, StatementContext, open_copy};
+use crate::OnlineSchemaChanges;
+use crate::backend::BackendPrimaryOrReplica;
 use crate::backend::port_kind::{PortKind, is_primary_alive};
 use crate::backend::proxy::Proxy;
-use crate::backend::{BackendConnection, BackendPrimaryOrReplica};
 use crate::login::authenticate::ClientAccount;
 use crate::packets::frames::LOGIN_STEP_TIMEOUT;
-use crate::packets::internal_query::{query_row, send_command};
+use crate::packets::internal_query::send_command;
+use crate::packets::response::error_code;
 use crate::session::error::{CloseReason, Interrupt};
 use crate::session::relay::SessionRelay;
 use crate::session::relogin::Relogin;
 use crate::session::server::BackendSession;
 use crate::session::state::SessionState;
-use crate::standalone::ProxyPortService;
 
 const RETRY_DELAY: Duration = Duration::from_millis(250);
-const NOT_COPIED: &str = "Quorate: the table was not changed, because the proxy failed to copy this session for an online \
-    schema change. That needs a session that can migrate, and nodes that enforce host_restrictions. \
-    Run the statement on a node's read-write port, or add ALGORITHM=DEFAULT";
-const NODE_LOST: &str = "Quorate: lost the node that ran the online schema change, which may still be running or may have \
-    completed: check `quorate status` and the table definition.";
+/// The error with which a node closes a session without having executed its command.
+const NOT_EXECUTED: u16 = 2006;
+const NODE_LOST: &str = "Quorate: lost the node that had received the online schema change, which may still be running or may \
+    have completed: check `quorate status` and the table definition.";
 
-/// Executes the statement `text`, whose meaning depends on the variables `settings`. Returns the response's payload.
-pub(super) async fn alter(
+/// Sends the statement `text` to a node. The session's own server may be lost afterwards.
+pub(super) async fn authorize(
     relay: &mut SessionRelay<'_>,
     account: &ClientAccount,
-    settings: &[&str],
+    changes: &dyn OnlineSchemaChanges,
     text: &[u8],
-) -> Result<Vec<u8>, Interrupt> {
-    let variables = settings
-        .iter()
-        .map(|name| format!(", @@SESSION.{name}"))
-        .collect::<Vec<_>>()
-        .concat();
-    let context = format!(
-        "SELECT CURRENT_USER(), CURRENT_ROLE(), DATABASE(), @@character_set_client{variables} LIMIT 1"
-    );
-    let original = match relay.server.query_row(&context).await? {
-        Ok(row) => row,
-        Err(error) => return Ok(error),
-    };
-    let (proxy, primary, command) = (
-        relay.proxy,
-        relay.server.served_by,
-        client_query(relay, text),
-    );
-    // Mark the session idle, because a switchover need not wait for the change.
+) -> Result<AlterAuthorization, Interrupt> {
+    let context =
+        match StatementContext::read(&mut relay.server, changes.relevant_settings()).await? {
+            Ok(context) => context,
+            Err(error) => return Ok(AlterAuthorization::Final(error)),
+        };
+    // Mark the session idle, because a switchover would otherwise wait for it while it delays the copy.
     relay.tracker.pause.set_busy(false);
-    let (state, server) = (&relay.tracker.state, &mut relay.server);
-    let work = async {
-        let open = async {
-            let mut copy = open_copy(proxy, account, state, primary).await?;
-            // The session can have inherited other settings, or have some that were not replayed.
-            let row = query_row(
-                &mut copy.io,
-                &state.status.query_payload(&context),
-                state.status.capabilities(),
-            )
-            .await;
-            (row.ok()?.ok()? == original).then_some(copy)
-        };
-        let Some(BackendSession {
-            mut io,
-            connection_id,
-            ..
-        }) = open.await
-        else {
-            return Some(
-                ServerError::new(ServerError::UNKNOWN_ERROR, "HY000", NOT_COPIED).to_payload(),
-            );
-        };
-        let is_done = AtomicBool::new(false);
-        let execute = async {
-            let response = send_command(&mut io, &command).await;
-            is_done.store(true, Ordering::Relaxed);
-            response.ok()
-        };
-        let forward_kill = forward_kills(proxy, account, state, server, connection_id, &is_done);
-        tokio::join!(execute, forward_kill).0
+    let request = AuthorizationRequest {
+        proxy: relay.proxy,
+        account,
+        state: &relay.tracker.state,
+        context,
+        command: client_query(relay, text),
     };
-    let response = tokio::select! {
+    let result = tokio::select! {
         biased;
-        response = work => response,
+        result = Box::pin(request.send_to_primary(&mut relay.server)) => result,
         reason = relay.client.wait_for_close() => return Err(reason.into()),
-        () = wait_until_down(proxy, primary.node()) => None,
     };
     relay.tracker.update_activity();
-    response.ok_or_else(|| CloseReason::WithError("primary_changed", NODE_LOST.to_owned()).into())
-}
-
-/// Passes each `KILL` of the session to its copy, which has the id `copy_id`, until `is_done` is set.
-async fn forward_kills(
-    proxy: &Proxy,
-    account: &ClientAccount,
-    state: &SessionState,
-    original: &mut BackendSession,
-    copy_id: u32,
-    is_done: &AtomicBool,
-) {
-    let (primary, port) = (original.served_by, PortKind::ReadWrite);
-    let kill = state.status.query_payload(format!("KILL QUERY {copy_id}"));
-    // After a switchover, a `KILL` finds this connection in place of the original.
-    let (mut substitute, mut is_killed) = (None, false);
-    let mut next_login = Instant::now();
-    while !is_done.load(Ordering::Relaxed) {
-        if is_killed {
-            if let Some(mut killer) = open_copy(proxy, account, state, primary).await {
-                let _ = timeout(LOGIN_STEP_TIMEOUT, send_command(&mut killer.io, &kill)).await;
-            }
-            sleep(RETRY_DELAY).await;
-            continue;
+    match result {
+        Ok(Some(authorization)) => Ok(authorization),
+        Ok(None) => Err(CloseReason::WithError("primary_changed", NODE_LOST.to_owned()).into()),
+        Err(error)
+            if changes.allows_plain_alter()
+                && !matches!(error, SessionCopyError::NodeUnavailable) =>
+        {
+            Ok(AlterAuthorization::Plain(error.to_string()))
         }
-        let server = substitute.as_mut().unwrap_or(&mut *original);
-        if let Ok(was_killed) = wait_for_kill(server).await {
-            is_killed = was_killed;
-            continue;
-        }
-        server.abandon();
-        // A session that cannot migrate loses its locks with its server, so its change must not continue.
-        let lost = server.served_by;
-        is_killed = state.migration_blocker().is_some() || is_primary_alive(proxy, lost).await;
-        if !is_killed {
-            // A `KILL` during the login is lost, so only repeated attempts wait.
-            sleep_until(next_login).await;
-            next_login = Instant::now() + RETRY_DELAY;
-            let relogin = Relogin::new(proxy, &port, account);
-            let Ok(credential) = relogin.credential() else {
-                return;
-            };
-            substitute = Box::pin(relogin.connect(account.peer, None, &credential, state))
-                .await
-                .ok();
+        Err(error) => {
+            let text = format!(
+                "Quorate: the table was not changed online, because {error}. \
+                 Run the statement on a node's read-write port, or add ALGORITHM=DEFAULT"
+            );
+            let error = ServerError::new(ServerError::UNKNOWN_ERROR, "HY000", text);
+            Ok(AlterAuthorization::Final(error.to_payload()))
         }
     }
 }
 
-/// Logs in to the port of the node that has, or had, the server `primary`.
-async fn open_copy(
-    proxy: &Proxy,
-    account: &ClientAccount,
-    state: &SessionState,
-    primary: BackendPrimaryOrReplica,
-) -> Option<BackendSession> {
-    let (parts, node) = (&proxy.parts, primary.node());
-    let address = parts.gate_resolver.gate_address(node)?;
-    let connect =
-        ProxyPortService::Session.connect(&*parts.net, parts.tls.as_ref(), node, &address);
-    let io = timeout(LOGIN_STEP_TIMEOUT, connect).await.ok()?.ok()?;
-    // With TLS the node learns the password, so that the copy survives a switchover.
-    let account = ClientAccount {
-        has_tls: true,
-        ..account.clone()
-    };
-    // The node marks and tracks the copy's commits itself.
-    let port = PortKind::ReadOnly(None);
-    let relogin = Relogin::new(proxy, &port, &account);
-    let mut route = proxy.route.subscribe();
-    let epoch = timeout(
-        LOGIN_STEP_TIMEOUT,
-        route.wait_for(|route| route.epoch.is_some()),
-    )
-    .await
-    .ok()?
-    .ok()?
-    .epoch?;
-    // Inherited settings are not restored, because the query that reads them would pin the copy to its server.
-    let (backend, credential) = (
-        BackendConnection::primary(io, epoch),
-        relogin.credential().ok()?,
-    );
-    let mut copy = Box::pin(relogin.open(backend, &credential, &SessionState::default()))
-        .await
-        .ok()?;
-    let commands = state.replay_commands();
-    (commands.is_empty()
-        || timeout(LOGIN_STEP_TIMEOUT, copy.execute_pipelined(&commands))
-            .await
-            .ok()?
-            .ok()?)
-    .then_some(copy)
+struct AuthorizationRequest<'a> {
+    proxy: &'a Proxy,
+    account: &'a ClientAccount,
+    state: &'a SessionState,
+    context: StatementContext,
+    command: Vec<u8>,
+}
+
+impl AuthorizationRequest<'_> {
+    /// Tries each new primary until one has received the statement. Returns `None` if its response is lost.
+    async fn send_to_primary(
+        &self,
+        original: &mut BackendSession,
+    ) -> Result<Option<AlterAuthorization>, SessionCopyError> {
+        let (proxy, mut primary) = (self.proxy, original.served_by);
+        let deadline = Instant::now() + proxy.parts.settings.connection_wait;
+        loop {
+            let result = self.send_to(primary.node(), original).await;
+            let view = proxy.parts.role.view().borrow().clone();
+            let is_stopping = view
+                .nodes
+                .get(&primary.node())
+                .is_some_and(|node| node.is_stopping);
+            if !matches!(result, Err(SessionCopyError::NodeUnavailable))
+                || !is_stopping
+                    && (Instant::now() >= deadline || is_primary_alive(proxy, primary).await)
+            {
+                return result;
+            }
+            sleep(RETRY_DELAY).await;
+            primary = proxy
+                .route
+                .borrow()
+                .epoch
+                .map_or(primary, BackendPrimaryOrReplica::Primary);
+        }
+    }
+
+    async fn send_to(
+        &self,
+        node: NodeId,
+        original: &mut BackendSession,
+    ) -> Result<Option<AlterAuthorization>, SessionCopyError> {
+        let mut copy = open_copy(self.proxy, self.account, self.state, node).await?;
+        self.context.apply(&mut copy, self.state).await?;
+        // A `KILL` must find only the original in this proxy's directory.
+        let BackendSession {
+            mut io,
+            connection_id,
+            ..
+        } = { copy };
+        let is_done = AtomicBool::new(false);
+        let execute = async {
+            let response = tokio::select! {
+                biased;
+                response = send_command(&mut io, &self.command) => response.ok(),
+                () = wait_until_down(self.proxy, node) => None,
+            };
+            is_done.store(true, Ordering::Relaxed);
+            response
+        };
+        let (response, is_killed) = tokio::join!(
+            execute,
+            self.forward_kills(original, node, connection_id, &is_done)
+        );
+        Ok(match response.map(AlterAuthorization::parse) {
+            None => None,
+            Some(AlterAuthorization::Final(response))
+                if error_code(&response) != Some(NOT_EXECUTED) =>
+            {
+                Some(AlterAuthorization::Final(response))
+            }
+            Some(_) if is_killed => {
+                Some(AlterAuthorization::Final(interruption_error().to_payload()))
+            }
+            Some(AlterAuthorization::Final(_)) => return Err(SessionCopyError::NodeUnavailable),
+            authorization => authorization,
+        })
+    }
+
+    /// Passes each `KILL` of the session to its copy, which has the id `copy_id` on `node`, until `is_done` is set. Returns
+    /// whether there was one.
+    async fn forward_kills(
+        &self,
+        original: &mut BackendSession,
+        node: NodeId,
+        copy_id: u32,
+        is_done: &AtomicBool,
+    ) -> bool {
+        let Self {
+            proxy,
+            account,
+            state,
+            ..
+        } = *self;
+        let port = PortKind::ReadWrite;
+        let kill = state.status.query_payload(format!("KILL QUERY {copy_id}"));
+        // After a switchover, a `KILL` finds this connection in place of the original.
+        let (mut substitute, mut is_killed) = (None, false);
+        let mut next_login = Instant::now();
+        while !is_done.load(Ordering::Relaxed) {
+            if is_killed {
+                if let Ok(mut killer) = open_copy(proxy, account, state, node).await {
+                    let _ = timeout(LOGIN_STEP_TIMEOUT, send_command(&mut killer.io, &kill)).await;
+                }
+                sleep(RETRY_DELAY).await;
+                continue;
+            }
+            let server = substitute.as_mut().unwrap_or(&mut *original);
+            if let Ok(was_killed) = wait_for_kill(server).await {
+                is_killed = was_killed;
+                continue;
+            }
+            server.abandon();
+            // A session that cannot migrate loses its locks with its server, so its change must not continue.
+            let lost = server.served_by;
+            is_killed = state.migration_blocker().is_some() || is_primary_alive(proxy, lost).await;
+            if !is_killed {
+                // A `KILL` during the login is lost, so only repeated attempts wait.
+                sleep_until(next_login).await;
+                next_login = Instant::now() + RETRY_DELAY;
+                let relogin = Relogin::new(proxy, &port, account);
+                let Ok(credential) = relogin.credential() else {
+                    break;
+                };
+                substitute = Box::pin(relogin.connect(account.peer, None, &credential, state))
+                    .await
+                    .ok();
+            }
+        }
+        is_killed
+    }
 }
 
 async fn wait_until_down(proxy: &Proxy, node: NodeId) {
