@@ -220,6 +220,11 @@ impl ProxyProcess {
         std::fs::read_to_string(&self.log_file).expect("read the proxy's log")
     }
 
+    #[must_use]
+    pub fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
     pub fn signal(&self, signal: Signal) {
         kill_process(Pid::from_child(&self.child), signal).expect("signal the proxy");
     }

@@ -8,6 +8,7 @@ mod gray_faults;
 mod load_balancer;
 mod name_server;
 mod packet_loss;
+mod short_sessions;
 mod standalone_proxy;
 
 use std::time::Duration;

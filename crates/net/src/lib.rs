@@ -82,6 +82,17 @@ pub trait Net: Clone + Send + Sync + 'static {
         self.connect(to)
     }
 
+    /// Like [`Self::connect_to_peer`], for one of very many short connections. Closing it frees its source port at once.
+    ///
+    /// A shutdown may not reach the peer, so the protocol must mark the end of its data, as TLS does. Dropping the
+    /// connection may discard what the peer has not received yet.
+    fn connect_without_time_wait(
+        &self,
+        to: &Endpoint,
+    ) -> impl Future<Output = std::io::Result<BoxIo>> + Send {
+        self.connect_to_peer(to)
+    }
+
     /// Like [`Self::connect`], but from the given source address. Fails unless the server sees
     /// exactly that address. The host of `to` must be an IP address of the same family.
     fn connect_from(

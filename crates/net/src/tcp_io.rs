@@ -40,6 +40,7 @@ pub(crate) struct TcpIo {
     unanswered_bytes: Option<usize>,
     /// Whether the last write found the send buffer full.
     is_write_blocked: bool,
+    sends_fin: bool,
 }
 
 impl TcpIo {
@@ -59,11 +60,20 @@ impl TcpIo {
             stream,
             unanswered_bytes: is_remote.then_some(0),
             is_write_blocked: false,
+            sends_fin: true,
         };
         if is_remote {
             io.set_user_timeout(USER_TIMEOUT_MS);
         }
         Ok(io)
+    }
+
+    /// The side that sends the first FIN keeps its port for 60 s, which allows only 470 connections a second to one
+    /// address. This connection therefore sends none, and ends with a reset.
+    pub(crate) fn without_time_wait(mut self) -> Result<Self> {
+        sockopt::set_socket_linger(&self.stream, Some(Duration::ZERO))?;
+        self.sends_fin = false;
+        Ok(self)
     }
 
     fn set_user_timeout(&self, milliseconds: u32) {
@@ -143,7 +153,10 @@ impl AsyncWrite for TcpIo {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+        match self.sends_fin {
+            true => Pin::new(&mut self.stream).poll_shutdown(cx),
+            false => Poll::Ready(Ok(())),
+        }
     }
 }
 

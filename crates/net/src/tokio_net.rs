@@ -44,15 +44,17 @@ impl Net for TokioNet {
     }
 
     async fn connect_to_peer(&self, endpoint: &Endpoint) -> Result<BoxIo> {
-        let name = endpoint
-            .host()
-            .filter(|host| host.parse::<IpAddr>().is_err());
-        let Some((name, port)) = name.zip(endpoint.port()) else {
-            return self.connect(endpoint).await;
-        };
-        let dial = |to: Vec<SocketAddr>| async move { TcpStream::connect(&to[..]).await };
-        let stream = PEER_ADDRESSES.connect(name, port, dial).await?;
-        Ok(BoxIo::new(TcpIo::new(stream)?))
+        match endpoint {
+            Endpoint::Tcp(_) => Ok(BoxIo::new(dial_peer(endpoint).await?)),
+            Endpoint::Unix(_) => self.connect(endpoint).await,
+        }
+    }
+
+    async fn connect_without_time_wait(&self, endpoint: &Endpoint) -> Result<BoxIo> {
+        match endpoint {
+            Endpoint::Tcp(_) => Ok(BoxIo::new(dial_peer(endpoint).await?.without_time_wait()?)),
+            Endpoint::Unix(_) => self.connect(endpoint).await,
+        }
     }
 
     async fn connect_from(&self, source: BindAddress, to: &Endpoint) -> Result<BoxIo> {
@@ -116,6 +118,17 @@ impl Net for TokioNet {
         let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
         Duration::new(now.tv_sec.cast_unsigned(), now.tv_nsec as u32)
     }
+}
+
+async fn dial_peer(endpoint: &Endpoint) -> Result<TcpIo> {
+    let name = endpoint
+        .host()
+        .filter(|host| host.parse::<IpAddr>().is_err());
+    let dial = |to: Vec<SocketAddr>| async move { TcpStream::connect(&to[..]).await };
+    TcpIo::new(match name.zip(endpoint.port()) {
+        Some((name, port)) => PEER_ADDRESSES.connect(name, port, dial).await?,
+        None => TcpStream::connect(endpoint.to_string()).await?,
+    })
 }
 
 /// Awaits `accept` and delays any error, so that an accept loop that retries immediately does not

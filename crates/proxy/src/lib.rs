@@ -44,6 +44,7 @@ mod gate;
 mod interruptions;
 mod login;
 mod metrics;
+mod node_stream;
 mod packets;
 mod port;
 mod pump;

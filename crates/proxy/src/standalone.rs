@@ -2,10 +2,11 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use quorate_net::{BoxIo, ClusterTls, Endpoint, node_server_name};
+use quorate_net::{BoxIo, ClusterTls, Endpoint};
 use quorate_types::NodeId;
 
 use crate::StreamConnector;
+use crate::node_stream::open_node_stream;
 use crate::packets::frames::write;
 
 /// The node ID of a proxy that runs beside an application. No node has it.
@@ -35,10 +36,7 @@ impl ProxyPortService {
         node: NodeId,
         address: &Endpoint,
     ) -> std::io::Result<BoxIo> {
-        let mut io = net.open_stream(address).await?;
-        if let Some(tls) = tls {
-            io = tls.connect(io, &node_server_name(node)).await?;
-        }
+        let mut io = open_node_stream(net, tls, node, address).await?;
         write(&mut io, &[self as u8]).await?;
         Ok(io)
     }

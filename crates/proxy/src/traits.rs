@@ -25,6 +25,12 @@ pub trait StreamConnector: Send + Sync + 'static {
     /// Opens a connection to a node of the cluster, as [`Net::connect_to_peer`] does.
     fn open_stream<'a>(&'a self, to: &'a Endpoint) -> BoxFuture<'a, std::io::Result<BoxIo>>;
 
+    /// Opens a connection as [`Net::connect_without_time_wait`] does.
+    fn open_stream_without_time_wait<'a>(
+        &'a self,
+        to: &'a Endpoint,
+    ) -> BoxFuture<'a, std::io::Result<BoxIo>>;
+
     /// Opens a connection to the endpoint from exactly this source address.
     fn open_stream_from<'a>(
         &'a self,
@@ -42,6 +48,13 @@ pub trait StreamConnector: Send + Sync + 'static {
 impl<N: Net> StreamConnector for N {
     fn open_stream<'a>(&'a self, to: &'a Endpoint) -> BoxFuture<'a, std::io::Result<BoxIo>> {
         self.connect_to_peer(to).boxed()
+    }
+
+    fn open_stream_without_time_wait<'a>(
+        &'a self,
+        to: &'a Endpoint,
+    ) -> BoxFuture<'a, std::io::Result<BoxIo>> {
+        self.connect_without_time_wait(to).boxed()
     }
 
     fn open_stream_from<'a>(

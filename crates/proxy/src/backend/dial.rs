@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use quorate_net::{BoxIo, ClusterTls, Endpoint, node_server_name};
+use quorate_net::{BoxIo, ClusterTls, Endpoint};
 use quorate_types::{ClusterId, Epoch, NodeId, error_chain};
 use tokio::time::timeout;
 
@@ -13,6 +13,7 @@ use crate::gate::protocol::{
     GateConnectionRejection, GateHandshakeError, GateHandshakeReply, GateHandshakeRequest,
     LOOPBACK, RequestedSessionKind,
 };
+use crate::node_stream::open_node_stream;
 use crate::standalone::{ProxyPortService, STANDALONE};
 
 /// Timeout for connecting to a gate, including TLS. It is short so that the caller can soon try
@@ -104,11 +105,7 @@ impl GateConnector<'_> {
                     .connect(self.net, self.tls, node, &endpoint)
                     .await;
             }
-            let io = self.net.open_stream(&endpoint).await?;
-            match self.tls {
-                Some(tls) => tls.connect(io, &node_server_name(node)).await,
-                None => Ok(io),
-            }
+            open_node_stream(self.net, self.tls, node, &endpoint).await
         };
         let mut io = timeout(CONNECT_TIMEOUT, connect)
             .await
