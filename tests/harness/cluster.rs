@@ -28,7 +28,7 @@ pub struct Cluster {
     /// The nodes that the test expects to be non-voting learners.
     pub learners: BTreeSet<NodeId>,
     /// The proxy that has the application ports, with [`EntryPoint::StandaloneProxy`].
-    pub entry_proxy: Option<ProxyProcess>,
+    pub entry_proxy: Option<Box<ProxyProcess>>,
     pub(crate) binary: String,
     pub(crate) options: ClusterOptions,
     pub(crate) cpu_steal: CpuStealMonitor,

@@ -81,7 +81,7 @@ impl Cluster {
         let proxy = self
             .spawn_proxy_with(&self.binary, &self.ids(), ports, identity)
             .await;
-        self.entry_proxy = Some(proxy);
+        self.entry_proxy = Some(Box::new(proxy));
     }
 }
 

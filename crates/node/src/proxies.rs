@@ -2,6 +2,7 @@
 //!
 //! Whoever connects here is a proxy, whatever its certificate says, and is known only by its TCP address.
 
+mod accounts;
 mod schema_changes;
 mod service;
 mod tickets;

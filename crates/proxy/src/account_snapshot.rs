@@ -51,6 +51,8 @@ pub struct AccountSnapshot {
     pub tls_requirement: String,
     /// Whether the session's password could not be checked, and trying a discarded one could lock the account.
     pub needs_all_hashes: bool,
+    /// The hash of the password that the session has used, if it is known. Only that one is needed then.
+    pub used_hash: Option<String>,
 }
 
 /// The reason why a session must not continue with the account that its user name has now.
@@ -78,7 +80,10 @@ impl AccountSnapshot {
         let requires_more =
             !current.tls_requirement.is_empty() && current.tls_requirement != self.tls_requirement;
         let kept = old.iter().filter(|hash| new.contains(hash)).count();
-        let is_password_gone = kept == 0 || (current.needs_all_hashes && kept < old.len());
+        let is_password_gone = match &self.used_hash {
+            Some(used) => !new.contains(used),
+            None => kept == 0 || (current.needs_all_hashes && kept < old.len()),
+        };
         if has_details && self.name != current.name {
             Err(AccountChange::OtherAccount)
         } else if (has_details && is_set_again) || is_password_gone {
@@ -98,6 +103,7 @@ mod tests {
     fn snapshot(name: &str, hashes: &[&str], set_at: &str, tls: &str) -> AccountSnapshot {
         AccountSnapshot {
             needs_all_hashes: false,
+            used_hash: None,
             name: name.to_owned(),
             password_hashes: hashes.iter().map(|hash| (*hash).to_owned()).collect(),
             password_set_at: set_at.to_owned(),

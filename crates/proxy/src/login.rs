@@ -7,9 +7,11 @@
 mod administrator;
 pub(crate) mod attributes;
 pub(crate) mod authenticate;
+pub(crate) mod password_refusals;
 pub(crate) mod passwords;
 pub(crate) mod proxy_header;
 pub(crate) mod rsa_key;
+pub(crate) mod socket_tls;
 
 use std::future::poll_fn;
 use std::io::Result;
@@ -25,7 +27,7 @@ use crate::login::attributes::{CLIENT_IP, with_attribute};
 use crate::login::proxy_header::is_within;
 use crate::packets::error_packet;
 use crate::packets::frames::{
-    HEADER_BYTES, LOGIN_STEP_TIMEOUT, capabilities, read_frame, read_login_frame,
+    HEADER_BYTES, LOGIN_STEP_TIMEOUT, capabilities, packet, read_frame, read_login_frame,
     take_compression_flags, write,
 };
 use crate::packets::greeting::{clear_compression_flags, set_session_id};
@@ -46,6 +48,8 @@ pub struct FrontendConfig {
     /// Whether every gate must apply the host part of accounts to the client's address. A PROXY
     /// header is then read before the proxy connects to a gate, and otherwise after the greeting.
     pub enforces_hosts: bool,
+    /// Whether a standalone proxy does not ask for the password of a client that would refuse to send it.
+    pub admits_without_migration: bool,
 }
 
 /// A client's handshake response that has been read but not yet forwarded to mysqld.
@@ -60,6 +64,8 @@ pub(crate) struct ClientHandshake {
     pub(crate) login: Vec<u8>,
     /// Whether the client's TLS was terminated here.
     pub(crate) has_tls: bool,
+    /// Whether only the connection to mysqld has TLS. See [`socket_tls`].
+    pub(crate) has_socket_tls: bool,
     /// The capabilities that the client itself requested. Only set by [`Self::add_capabilities`].
     pub(crate) client_capabilities: u32,
     /// The address from which the client connected.
@@ -73,6 +79,28 @@ impl ClientHandshake {
         let requested = (self.client_capabilities | extra).to_le_bytes();
         self.login[HEADER_BYTES..][..4].copy_from_slice(&requested);
         Ok(())
+    }
+
+    /// Switches only the connection to mysqld to TLS. If that fails, the next read reports the server as lost.
+    pub(crate) async fn start_socket_tls(&mut self, tls: &ApplicationPortTls, server: &mut BoxIo) {
+        const TLS_REQUEST_BYTES: usize = 32;
+        self.has_socket_tls = true;
+        let mut request = self.login_for_server().split_off(HEADER_BYTES);
+        request.truncate(TLS_REQUEST_BYTES);
+        let _ = write(server, &packet(1, &request)).await;
+        if let Ok(Ok(io)) = timeout(LOGIN_STEP_TIMEOUT, tls.connect(take_stream(server))).await {
+            *server = io;
+        }
+    }
+
+    pub(crate) fn login_for_server(&self) -> Vec<u8> {
+        let mut login = self.login.clone();
+        if let (true, Ok(requested)) = (self.has_socket_tls, capabilities(&login)) {
+            login[HEADER_BYTES..][..4].copy_from_slice(&(requested | CLIENT_SSL).to_le_bytes());
+            // The packet follows the TLS request.
+            login[HEADER_BYTES - 1] = 2;
+        }
+        login
     }
 
     /// Returns the handshake response as protocol trackers must see it: without `CLIENT_SSL` if TLS
@@ -287,6 +315,7 @@ impl LoginRelay<'_> {
             first_capabilities,
             login,
             has_tls,
+            has_socket_tls: false,
             client_capabilities: 0,
             peer: client.peer(),
         }))

@@ -323,6 +323,17 @@ pub trait AccountVerifier: Send + Sync + 'static {
         self.snapshot(node, client, user)
     }
 
+    /// Returns which of the hashes in `account` belongs to a password with which a client has just logged in.
+    fn used_hash<'a>(
+        &'a self,
+        _node: NodeId,
+        _user: &'a str,
+        _password: &'a Secret,
+        _account: &'a AccountSnapshot,
+    ) -> BoxFuture<'a, Option<String>> {
+        ready(None).boxed()
+    }
+
     /// Returns whether the server of a node is known not to have died. Call it as soon as a session there is lost: a
     /// server that has been restarted since cannot be distinguished from one that kept running.
     fn server_survived(&self, _node: NodeId) -> BoxFuture<'_, bool> {

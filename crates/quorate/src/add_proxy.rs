@@ -20,6 +20,9 @@ cert = "proxy.pem"
 key = "proxy-key.pem"
 # The proxy records the current nodes here, so that it starts even if all those below were replaced.
 dir = "/var/lib/quorate-proxy"
+# Admits drivers that by default do not send their password without TLS, although their sessions may not migrate.
+# Remove this line if your drivers have allowPublicKeyRetrieval.
+admit_without_migration = true
 
 [listen]
 # Accounts are matched by this machine's address, so do not let other machines connect.

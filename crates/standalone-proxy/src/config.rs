@@ -18,6 +18,9 @@ pub struct ProxyConfig {
     pub key: PathBuf,
     /// A directory in which the proxy records the current nodes for its next start.
     pub dir: Option<PathBuf>,
+    /// Whether a client that would refuse to send its password is not asked for it. Its session may then be unable to migrate.
+    #[serde(default)]
+    pub admit_without_migration: bool,
     pub listen: ProxyListenConfig,
     /// The `listen.proxies` address of each node that the proxy starts with.
     #[serde(deserialize_with = "nodes")]

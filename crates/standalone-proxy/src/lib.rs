@@ -132,10 +132,16 @@ impl StandaloneProxy {
             config.dir,
         ));
         let (remote, read_write) = (cluster.clone(), ports[0].local.clone());
-        let served_tls = port_tls.clone();
+        let frontend = FrontendConfig {
+            tls: Some(port_tls.clone()),
+            balancers: Vec::new(),
+            keeps_sessions: true,
+            enforces_hosts: true,
+            admits_without_migration: config.admit_without_migration,
+        };
         tasks.spawn(async move {
             refuse_until_connected(&remote, &mut ports).await;
-            let proxy = new_proxy(&remote, served_tls, metrics);
+            let proxy = new_proxy(&remote, frontend, metrics);
             proxy.start_session_ids_at(random);
             let [read_write, read_only, split] = ports;
             tokio::join!(
@@ -258,7 +264,7 @@ async fn warn_about_new_settings(cluster: &RemoteCluster) {
 
 fn new_proxy(
     cluster: &Arc<RemoteCluster>,
-    port_tls: ApplicationPortTls,
+    frontend: FrontendConfig,
     metrics: ProxyMetrics,
 ) -> Arc<Proxy> {
     let settings = cluster.settings();
@@ -276,12 +282,7 @@ fn new_proxy(
         role: remote.clone(),
         gate_resolver: remote.clone(),
         tls: cluster.tls.clone(),
-        frontend: FrontendConfig {
-            tls: Some(port_tls),
-            balancers: Vec::new(),
-            keeps_sessions: true,
-            enforces_hosts: true,
-        },
+        frontend,
         node: STANDALONE,
         local_gate: None,
         settings: ProxySettings {

@@ -10,7 +10,7 @@ use crate::BINARY;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-async fn start_cluster(name: &str) -> Cluster {
+pub(super) async fn start_cluster(name: &str) -> Cluster {
     let options = ClusterOptions {
         certs: true,
         proxies: true,

@@ -229,6 +229,7 @@ fn to_snapshot(account: ClientAccount) -> AccountSnapshot {
             password_set_at: account.password_set_at,
             tls_requirement: account.tls_requirement,
             needs_all_hashes: false,
+            used_hash: None,
         },
     }
 }

@@ -9,28 +9,28 @@ use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use parking_lot::Mutex;
 use quorate_binlog::TableAffectedRows;
-use quorate_mysql_wire::CACHING_SHA2;
-use quorate_mysqld::{ClientAccount, ClientHost};
+use quorate_mysqld::ClientHost;
 use quorate_net::CallerIdentity;
 use quorate_proxy::{
     AccountVerifier, ClusterWatch, CommitOutcomes, FreshReadSource, LoggedCommit, OnlineAlterStep,
     OnlineAlterStepResult, OnlineSchemaChanges,
 };
-use quorate_types::{Epoch, Gtid, LogIndex, SchemaChangeSpec};
+use quorate_types::{Epoch, Gtid, LogIndex, SchemaChangeSpec, Secret};
 use quorate_wire::v1::proxies_server::Proxies;
 use quorate_wire::v1::{
     AlterReply, AlterRequest, CancelledReply, CancelledRequest, CheckSizeReply, CheckSizeRequest,
     CommitsReply, CommitsRequest, EffectsReply, EffectsRequest, HasSnapshotReply,
-    HasSnapshotRequest, LastExitReply, LastExitRequest, LocalNamesReply, LocalNamesRequest,
-    Nothing, ProxyAccountReply, ProxyAccountRequest, ProxyHoldReply, ProxyUpdate, ProxyView,
-    ShownReply, ShownRequest, commits_reply, effects_reply,
+    HasSnapshotRequest, IdentifyPasswordReply, IdentifyPasswordRequest, LastExitReply,
+    LastExitRequest, LocalNamesReply, LocalNamesRequest, Nothing, ProxyAccountReply,
+    ProxyAccountRequest, ProxyHoldReply, ProxyUpdate, ProxyView, ShownReply, ShownRequest,
+    commits_reply, effects_reply,
 };
-use ring::digest;
 use tokio::sync::{Semaphore, watch};
 use tonic::{Request, Response, Status, Streaming};
 
+use super::accounts::{identify_password, without_hashes};
 use super::schema_changes::ProxySchemaChanges;
-use super::tickets::{TicketKey, to_hex};
+use super::tickets::TicketKey;
 use super::updates;
 use crate::core::context::NodeContext;
 use crate::fresh_reads::local_names;
@@ -82,6 +82,8 @@ pub(super) struct ProxiesService {
     requests: LimitPerAddress,
     searches: Semaphore,
     size_checks: Arc<Semaphore>,
+    /// Hashing passwords takes at most one core.
+    hashing: Arc<Semaphore>,
 }
 
 impl ProxiesService {
@@ -101,6 +103,7 @@ impl ProxiesService {
             streams: LimitPerAddress::default(),
             requests: LimitPerAddress::default(),
             searches: Semaphore::new(SEARCHES_MAX),
+            hashing: Arc::new(Semaphore::new(1)),
             size_checks: Arc::new(Semaphore::new(SIZE_CHECKS_MAX)),
         }
     }
@@ -212,6 +215,30 @@ impl Proxies for ProxiesService {
                 .map(without_hashes)
         };
         self.respond(&request, "failed to look up the account", lookup)
+            .await
+    }
+
+    async fn identify_password(
+        &self,
+        request: Request<IdentifyPasswordRequest>,
+    ) -> RpcResult<IdentifyPasswordReply> {
+        let host = ClientHost::Address(CallerIdentity::from_request(&request).address());
+        let IdentifyPasswordRequest { user, password } = request.get_ref();
+        let lookup = async {
+            let account = self
+                .handlers
+                .accounts
+                .find(user, host, LookupTiming::AfterLogin);
+            let (account, password) = (account.await.ok()?, Secret::new(password.clone()));
+            let permit = self.hashing.clone().acquire_owned().await;
+            let hashing = tokio::task::spawn_blocking(move || {
+                let _permit = permit;
+                identify_password(account, &password)
+            });
+            let password_digest = hashing.await.ok()??;
+            Some(IdentifyPasswordReply { password_digest })
+        };
+        self.respond(&request, "found no account with two passwords", lookup)
             .await
     }
 
@@ -380,26 +407,6 @@ impl Proxies for ProxiesService {
     }
 }
 
-/// Describes an account so that a proxy can recognize it, but cannot test a guess of its password.
-fn without_hashes(account: ClientAccount) -> ProxyAccountReply {
-    let conceal = |hash: &String| {
-        let salted = if account.plugin == CACHING_SHA2 {
-            hash.as_bytes()
-        } else {
-            &[]
-        };
-        to_hex(digest::digest(&digest::SHA256, salted).as_ref())
-    };
-    ProxyAccountReply {
-        password_digests: account.password_hashes.iter().map(conceal).collect(),
-        name: account.name,
-        password_set_at: account.password_set_at,
-        tls_requirement: account.tls_requirement,
-        obstacle: account.denial_reason.unwrap_or_default(),
-        locks_after_failures: account.locks_after_failures,
-    }
-}
-
 fn encode_table(table: TableAffectedRows) -> effects_reply::Table {
     let integer = |(column, [as_signed, as_unsigned]): (usize, [u64; 2])| effects_reply::Integer {
         column: column as u32,
@@ -415,27 +422,5 @@ fn encode_table(table: TableAffectedRows) -> effects_reply::Table {
         deleted: table.deleted,
         may_cascade: table.may_cascade,
         first_row: table.first_row_integers.into_iter().map(integer).collect(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_salted_hashes_affect_their_digests() {
-        for (plugin, is_salted) in [(CACHING_SHA2, true), ("mysql_native_password", false)] {
-            let password_hashes = vec!["AA".to_owned(), "BB".to_owned()];
-            let digests = without_hashes(ClientAccount {
-                plugin: plugin.to_owned(),
-                password_hashes,
-                ..ClientAccount::default()
-            })
-            .password_digests;
-            assert_eq!(
-                (digests[0] != digests[1], digests[0].len()),
-                (is_salted, 64)
-            );
-        }
     }
 }

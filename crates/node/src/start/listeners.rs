@@ -130,6 +130,7 @@ pub(crate) fn client_port_settings(config: &Config) -> Result<FrontendConfig, Tl
         keeps_sessions: files.is_some() && applications.migrate_sessions,
         // `start_proxy` sets this, because the default depends on the cluster.
         enforces_hosts: true,
+        admits_without_migration: false,
     })
 }
 

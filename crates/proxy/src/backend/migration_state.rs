@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use crate::CancelledStatements;
 use crate::backend::pinned::PinnedSessions;
+use crate::login::password_refusals::PasswordRefusals;
 use crate::login::passwords::PasswordCache;
 use crate::session_directory::SessionDirectory;
 
@@ -27,6 +28,9 @@ const MAX_IDLE_MIGRATIONS: usize = 2;
 /// The state shared by all migratable sessions of one node's proxy.
 pub(crate) struct SharedSessionMigrationState {
     pub(crate) passwords: PasswordCache,
+    pub(crate) password_refusals: PasswordRefusals,
+    /// Set once a server has refused a client on a socket because of `require_secure_transport`.
+    pub(crate) needs_socket_tls: AtomicBool,
     pub(crate) pinned: PinnedSessions,
     pub(crate) directory: SessionDirectory,
     pub(crate) rejected_accounts: RecentLoginFailures,
@@ -45,6 +49,8 @@ impl SharedSessionMigrationState {
     pub(crate) fn new(node: NodeId) -> Self {
         Self {
             passwords: PasswordCache::default(),
+            password_refusals: PasswordRefusals::default(),
+            needs_socket_tls: AtomicBool::new(false),
             pinned: PinnedSessions::default(),
             directory: SessionDirectory::default(),
             rejected_accounts: RecentLoginFailures::default(),

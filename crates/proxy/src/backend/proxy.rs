@@ -269,6 +269,17 @@ impl Proxy {
         self.parts.node == STANDALONE
     }
 
+    /// Returns whether the proxy uses TLS in the place of this client. See [`crate::login::socket_tls`].
+    pub(crate) fn uses_socket_tls(&self, peer: Option<IpAddr>, has_tls: bool) -> bool {
+        peer.is_none() && !has_tls && self.migration.needs_socket_tls.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn on_secure_transport_required(&self) {
+        self.migration
+            .needs_socket_tls
+            .store(self.is_standalone(), Ordering::Relaxed);
+    }
+
     /// Chooses where the session IDs begin. Standalone proxies share one range, and a `KILL` that is meant for one of them
     /// should match no session on another.
     pub fn start_session_ids_at(&self, random: u32) {

@@ -20,8 +20,10 @@ use tokio::time::timeout;
 use crate::AccountSnapshot;
 use crate::login::ClientHandshake;
 use crate::login::administrator::is_administrator;
+use crate::login::password_refusals::PasswordRefusals;
 use crate::login::passwords::{AuthChallengeResponse, PasswordCache};
 use crate::login::rsa_key::PUBLIC_KEY_REQUEST;
+use crate::login::socket_tls::{self, SECURE_TRANSPORT_REQUIRED};
 use crate::packets::error_packet;
 use crate::packets::frames::{HEADER_BYTES, LOGIN_STEP_TIMEOUT, packet, read_login_frame, write};
 use crate::packets::protocol::{
@@ -126,6 +128,8 @@ pub(crate) enum AuthOutcome {
     /// The server declined the client for a reason that may not apply to other servers. The error
     /// packet has not been sent to the client.
     Declined(PendingLogin, Vec<u8>),
+    /// The server requires a secure transport, and does not know that the client has one. Holds the unsent error packet.
+    NeedsSocketTls(PendingLogin, Vec<u8>),
     /// The session closed, for example because the server rejected the password.
     Closed(ForwardingStopReason),
 }
@@ -140,6 +144,7 @@ pub(crate) struct PendingLogin {
     /// authentication result or has sent its password.
     awaits_ok: bool,
     is_sha2: bool,
+    has_socket_tls: bool,
     /// The sequence ID that the client expects on the next packet.
     sequence: u8,
 }
@@ -205,9 +210,10 @@ pub(crate) struct AuthRelay<'a, W, O> {
     pub(crate) session: Arc<SessionIdentity>,
     /// Whether the connection is one of those that are reserved for administrators.
     pub(crate) is_reserved: bool,
-    /// Whether no other node supplies passwords. Every client is then asked for an unknown one, so that a client which
-    /// refuses to send it fails at once, and not in a failover.
+    /// Whether no other node supplies passwords. Clients are then asked for an unknown one even without TLS.
     pub(crate) is_standalone: bool,
+    /// The exceptions to that, if the operator allows any.
+    pub(crate) refusals: Option<&'a PasswordRefusals>,
     /// Whether another server could take the client if this one declines it.
     pub(crate) has_alternatives: bool,
     /// Resolves when the server is known to be lost, which its connection may not reveal. `None`
@@ -220,7 +226,7 @@ impl<W: PumpHooks, O: Future<Output = ()>> AuthRelay<'_, W, O> {
     /// finishes.
     pub(crate) async fn run(mut self, handshake: &ClientHandshake) -> Result<AuthOutcome> {
         // If the write fails, the next read reports the server as lost.
-        let _ = write(self.server, &handshake.login).await;
+        let _ = write(self.server, &handshake.login_for_server()).await;
         self.hooks.on_sent_to_server(&handshake.plaintext_login());
         let account = ClientAccount::from_handshake(handshake, self.session.clone())?;
         let mut login = PendingLogin {
@@ -228,6 +234,7 @@ impl<W: PumpHooks, O: Future<Output = ()>> AuthRelay<'_, W, O> {
             account,
             password: None,
             awaits_ok: false,
+            has_socket_tls: handshake.has_socket_tls,
             sequence: next_sequence(&handshake.login),
         };
         loop {
@@ -236,17 +243,21 @@ impl<W: PumpHooks, O: Future<Output = ()>> AuthRelay<'_, W, O> {
             };
             // The client's sequence IDs differ from the server's once the proxy has inserted
             // packets.
+            let reply_sequence = next_sequence(&frame);
             frame[HEADER_BYTES - 1] = login.sequence;
-            let (is_sha2, has_tls) = (login.is_sha2, login.account.has_tls);
-            if self.answer_from_cache(&frame, &mut login).await? {
+            if self
+                .answer_from_cache(&frame, reply_sequence, &mut login)
+                .await?
+            {
                 continue;
             }
-            let may_ask = self.is_standalone || login.account.can_send_password();
-            let is_known = || login.account.is_password_known(self.passwords);
+            let (is_sha2, has_tls) = (login.is_sha2, login.account.has_tls);
+            let is_fast_ok =
+                is_sha2 && frame[HEADER_BYTES..] == [HEADER_AUTH_MORE_DATA, AUTH_FAST_OK];
             match frame[HEADER_BYTES..] {
                 [HEADER_OK, ..] => return self.handle_ok(handshake, login, &frame).await,
                 [HEADER_ERR, ..] => return self.handle_error(login, frame).await,
-                [HEADER_AUTH_MORE_DATA, AUTH_FAST_OK] if is_sha2 && (!may_ask || is_known()) => {
+                _ if is_fast_ok && !self.must_request_password(&login.account) => {
                     self.send_to_client(&frame).await?;
                     login.sequence = next_sequence(&frame);
                     login.awaits_ok = true;
@@ -254,29 +265,42 @@ impl<W: PumpHooks, O: Future<Output = ()>> AuthRelay<'_, W, O> {
                 _ => {
                     // After fast authentication mysqld is satisfied, but the proxy still needs the
                     // password.
-                    let is_for_proxy =
-                        is_sha2 && frame[HEADER_BYTES..] == [HEADER_AUTH_MORE_DATA, AUTH_FAST_OK];
-                    if is_for_proxy {
+                    if is_fast_ok {
                         frame[HEADER_BYTES + 1] = FULL_AUTH_REQUIRED;
+                        if let Some(refusals) = self.refusals
+                            && !has_tls
+                            && !login.account.is_on_socket()
+                        {
+                            refusals.on_password_requested(&login.account.login);
+                        }
                     }
                     let Some(reply) = prompt_client(self.client, self.hooks, &frame).await? else {
                         return Ok(AuthOutcome::Closed(ForwardingStopReason::ClientClosed));
                     };
                     if is_sha2 && !has_tls && self.take_password(&reply, &mut login).await? {
-                        if !is_for_proxy {
-                            let key_request = packet(reply[HEADER_BYTES - 1], &PUBLIC_KEY_REQUEST);
-                            self.send_encrypted_password(&key_request, &login).await?;
+                        if !is_fast_ok {
+                            self.send_password(reply_sequence, &login).await?;
                         }
                         continue;
                     }
-                    if !is_for_proxy {
-                        let _ = write(self.server, &reply).await;
+                    if !is_fast_ok {
+                        let _ = write(self.server, &packet(reply_sequence, &reply[HEADER_BYTES..]))
+                            .await;
                     }
                     login.on_client_reply(&frame, &reply);
-                    login.awaits_ok |= is_for_proxy;
+                    login.awaits_ok |= is_fast_ok;
                 }
             }
         }
+    }
+
+    /// Returns whether to ask for a password that mysqld itself does not need.
+    fn must_request_password(&self, account: &ClientAccount) -> bool {
+        let would_refuse =
+            |all: &PasswordRefusals| all.would_refuse(&account.login, account.is_on_socket());
+        (account.can_send_password()
+            || self.is_standalone && !self.refusals.is_some_and(would_refuse))
+            && !account.is_password_known(self.passwords)
     }
 
     /// Answers mysqld's request for full authentication from the password cache, on behalf of a
@@ -285,6 +309,7 @@ impl<W: PumpHooks, O: Future<Output = ()>> AuthRelay<'_, W, O> {
     async fn answer_from_cache(
         &mut self,
         request: &[u8],
+        reply_sequence: u8,
         login: &mut PendingLogin,
     ) -> Result<bool> {
         let is_full_auth = request[HEADER_BYTES..] == [HEADER_AUTH_MORE_DATA, FULL_AUTH_REQUIRED];
@@ -296,8 +321,7 @@ impl<W: PumpHooks, O: Future<Output = ()>> AuthRelay<'_, W, O> {
             return Ok(false);
         };
         login.password = Some(password);
-        let key_request = packet(next_sequence(request), &PUBLIC_KEY_REQUEST);
-        self.send_encrypted_password(&key_request, login).await?;
+        self.send_password(reply_sequence, login).await?;
         let fast_auth_ok = packet(login.sequence, &[HEADER_AUTH_MORE_DATA, AUTH_FAST_OK]);
         self.send_to_client(&fast_auth_ok).await?;
         login.sequence = next_sequence(&fast_auth_ok);
@@ -320,6 +344,19 @@ impl<W: PumpHooks, O: Future<Output = ()>> AuthRelay<'_, W, O> {
                 return Ok(AuthOutcome::Closed(ForwardingStopReason::ServerClosed));
             }
         }
+        if login.has_socket_tls {
+            let capabilities = login.account.login.capabilities;
+            let check = socket_tls::allows_account(self.server, capabilities);
+            match unless_lost(&mut self.server_lost, check).await {
+                Some(Ok(true)) => {}
+                Some(Ok(false)) => {
+                    self.send_to_client(&socket_tls::refusal(login.sequence))
+                        .await?;
+                    return Ok(AuthOutcome::Closed(ForwardingStopReason::ServerClosed));
+                }
+                Some(Err(_)) | None => return Ok(AuthOutcome::ServerLost(login)),
+            }
+        }
         write(
             self.client,
             &ok_for_client(ok, handshake.client_capabilities),
@@ -329,6 +366,9 @@ impl<W: PumpHooks, O: Future<Output = ()>> AuthRelay<'_, W, O> {
         if let Some(password) = &login.password {
             self.passwords
                 .insert(&login.account.login.user, password.expose());
+            if let Some(refusals) = self.refusals {
+                refusals.on_password_received(&login.account.login);
+            }
         }
         Ok(AuthOutcome::Success(login.account))
     }
@@ -337,6 +377,12 @@ impl<W: PumpHooks, O: Future<Output = ()>> AuthRelay<'_, W, O> {
     async fn handle_error(&mut self, login: PendingLogin, error: Vec<u8>) -> Result<AuthOutcome> {
         let code = error_code(&error[HEADER_BYTES..]);
         let is_server_specific = code.is_some_and(|code| SERVER_SPECIFIC_ERRORS.contains(&code));
+        if code == Some(SECURE_TRANSPORT_REQUIRED)
+            && self.is_standalone
+            && login.account.is_on_socket()
+        {
+            return Ok(AuthOutcome::NeedsSocketTls(login, error));
+        }
         if self.has_alternatives && is_server_specific {
             return Ok(AuthOutcome::Declined(login, error));
         }
@@ -389,22 +435,26 @@ impl<W: PumpHooks, O: Future<Output = ()>> AuthRelay<'_, W, O> {
         Ok(())
     }
 
-    /// Requests mysqld's RSA public key and sends the encrypted password, as the client would. If
-    /// the server is lost, the next read reports it.
-    async fn send_encrypted_password(
-        &mut self,
-        request: &[u8],
-        login: &PendingLogin,
-    ) -> Result<()> {
-        let _ = write(self.server, request).await;
+    /// Sends the password, which without TLS is encrypted with mysqld's RSA public key. If the server is lost, the next
+    /// read reports it.
+    async fn send_password(&mut self, sequence: u8, login: &PendingLogin) -> Result<()> {
+        // If the password did not match the challenge response, send an empty one so that mysqld
+        // rejects the login.
+        let password = login.password.clone().unwrap_or_default();
+        if login.has_socket_tls {
+            let _ = write(
+                self.server,
+                &packet(sequence, &[password.expose().as_bytes(), &[0]].concat()),
+            )
+            .await;
+            return Ok(());
+        }
+        let _ = write(self.server, &packet(sequence, &PUBLIC_KEY_REQUEST)).await;
         let Some(key_packet) = self.read_from_server().await else {
             return Ok(());
         };
         let key = payload(&key_packet);
         let key = key.get(1..).unwrap_or_default();
-        // If the password did not match the challenge response, send an empty one so that mysqld
-        // rejects the login.
-        let password = login.password.clone().unwrap_or_default();
         let encrypted = encrypt_password(&password, &login.account.proof.scramble, key);
         let encrypted = encrypted.ok_or_else(|| {
             Error::new(
@@ -420,14 +470,11 @@ impl<W: PumpHooks, O: Future<Output = ()>> AuthRelay<'_, W, O> {
     ///
     /// Not cancellation safe: after a dropped call, the server counts as lost.
     async fn read_from_server(&mut self) -> Option<Vec<u8>> {
-        let mut lost = self.server_lost.take()?;
-        let frame = tokio::select! {
-            biased;
-            frame = timeout(LOGIN_STEP_TIMEOUT, read_login_frame(self.server)) => frame.ok()?.ok()??,
-            () = &mut lost => return None,
-        };
-        self.server_lost = Some(lost);
-        Some(frame)
+        let read = timeout(LOGIN_STEP_TIMEOUT, read_login_frame(self.server));
+        let frame = unless_lost(&mut self.server_lost, read).await?;
+        let frame = frame.ok().and_then(Result::ok).flatten();
+        self.server_lost.take_if(|_| frame.is_none());
+        frame
     }
 
     async fn send_to_client(&mut self, frame: &[u8]) -> Result<()> {
@@ -435,6 +482,21 @@ impl<W: PumpHooks, O: Future<Output = ()>> AuthRelay<'_, W, O> {
         self.hooks.on_sent_to_client(frame);
         Ok(())
     }
+}
+
+/// Runs an exchange with the server until `server_lost` resolves, which then becomes `None`.
+async fn unless_lost<T>(
+    server_lost: &mut Option<impl Future<Output = ()> + Unpin>,
+    exchange: impl Future<Output = T>,
+) -> Option<T> {
+    let mut lost = server_lost.take()?;
+    let result = tokio::select! {
+        biased;
+        result = exchange => result,
+        () = &mut lost => return None,
+    };
+    *server_lost = Some(lost);
+    Some(result)
 }
 
 /// Sends a packet to the client and reads its reply. The hooks see the reply with its payload
@@ -506,6 +568,7 @@ mod tests {
             session: account(0, 0).session,
             is_reserved: false,
             is_standalone: false,
+            refusals: None,
             has_alternatives: false,
             server_lost: Some(lost),
         };

@@ -42,6 +42,7 @@ struct RelayFixture {
 
 fn start_relay(tls: Option<ApplicationPortTls>, balancers: &str) -> RelayFixture {
     let config = FrontendConfig {
+        admits_without_migration: false,
         keeps_sessions: false,
         enforces_hosts: false,
         tls,

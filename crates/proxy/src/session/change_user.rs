@@ -8,6 +8,7 @@ use super::error::{CloseReason, Interrupt};
 use super::relay::SessionRelay;
 use crate::login::authenticate::{FULL_AUTH_REQUIRED, prompt_client};
 use crate::login::rsa_key::PUBLIC_KEY_REQUEST;
+use crate::login::socket_tls;
 use crate::packets::frames::{HEADER_BYTES, packet};
 use crate::packets::internal_query::read_payload;
 use crate::packets::protocol::{AUTH_FAST_OK, HEADER_AUTH_MORE_DATA, HEADER_ERR, HEADER_OK};
@@ -22,6 +23,12 @@ pub(super) async fn relay_authentication(relay: &mut SessionRelay<'_>) -> Result
         let frame = packet(sequence, &request);
         sequence = sequence.wrapping_add(1);
         match request[..] {
+            [HEADER_OK, ..] if !allows_new_account(relay).await? => {
+                relay
+                    .send_to_client(&socket_tls::refusal(frame[HEADER_BYTES - 1]))
+                    .await?;
+                return Err(CloseReason::Silent("server").into());
+            }
             [HEADER_OK | HEADER_ERR, ..] => return Ok(relay.send_to_client(&frame).await?),
             [HEADER_AUTH_MORE_DATA, AUTH_FAST_OK] => {
                 relay.send_to_client(&frame).await?;
@@ -39,6 +46,7 @@ pub(super) async fn relay_authentication(relay: &mut SessionRelay<'_>) -> Result
             .ok_or(CloseReason::CLIENT_CLOSED)?
             .split_off(HEADER_BYTES);
         if request == [HEADER_AUTH_MORE_DATA, FULL_AUTH_REQUIRED]
+            && !relay.server.has_socket_tls
             && let Some(Ok(password)) = reply.strip_suffix(&[0]).map(std::str::from_utf8)
         {
             relay
@@ -64,6 +72,15 @@ pub(super) async fn relay_authentication(relay: &mut SessionRelay<'_>) -> Result
             .await?;
         sequence = sequence.wrapping_add(1);
     }
+}
+
+async fn allows_new_account(relay: &mut SessionRelay<'_>) -> Result<bool, Interrupt> {
+    if !relay.server.has_socket_tls {
+        return Ok(true);
+    }
+    let (lost, capabilities) = (relay.server_lost(), relay.state().status.capabilities());
+    let check = socket_tls::allows_account(&mut relay.server.io, capabilities);
+    relay.client.wait_for(lost, check).await
 }
 
 async fn read(relay: &mut SessionRelay<'_>) -> Result<Vec<u8>, Interrupt> {

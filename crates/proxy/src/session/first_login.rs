@@ -57,6 +57,13 @@ pub(super) async fn log_in(
     }
     let added = greeted.add_capabilities(MIGRATION_CAPABILITIES);
     added.map_err(CloseReason::client_io)?;
+    let frontend = &proxy.parts.frontend;
+    if let Some(tls) = &frontend.tls
+        && proxy.uses_socket_tls(greeted.peer, greeted.has_tls)
+    {
+        greeted.start_socket_tls(tls, server).await;
+        relay.server.has_socket_tls = true;
+    }
     let server_lost = pin!(lost);
     let authentication = AuthRelay {
         client,
@@ -66,11 +73,25 @@ pub(super) async fn log_in(
         session,
         is_reserved,
         is_standalone: proxy.is_standalone(),
+        refusals: frontend
+            .admits_without_migration
+            .then_some(&proxy.migration.password_refusals),
         has_alternatives: matches!(served_by, BackendPrimaryOrReplica::Replica(_)),
         server_lost: Some(server_lost),
     };
     let outcome = authentication.run(&greeted).await;
-    let (account, changed_server) = match outcome.map_err(CloseReason::client_io)? {
+    let outcome = outcome.map_err(CloseReason::client_io)?;
+    complete(relay, outcome, greeted.client_capabilities).await
+}
+
+/// Prepares the session for its first command, after a second login if the first has not sufficed.
+async fn complete(
+    relay: &mut SessionRelay<'_>,
+    outcome: AuthOutcome,
+    client_capabilities: u32,
+) -> Result<ClientAccount, CloseReason> {
+    let proxy = relay.proxy;
+    let (account, changed_server) = match outcome {
         AuthOutcome::Success(account) => {
             relay
                 .server
@@ -78,6 +99,14 @@ pub(super) async fn log_in(
             (account, false)
         }
         AuthOutcome::ServerLost(login) => (finish_interrupted(relay, login).await?, true),
+        AuthOutcome::NeedsSocketTls(mut login, error) => {
+            proxy.on_secure_transport_required();
+            if find_password(relay, &mut login).await?.is_none() {
+                relay.send_to_client(&login.renumber_error(error)).await?;
+                return Err(CloseReason::Silent("server"));
+            }
+            (finish_interrupted(relay, login).await?, true)
+        }
         AuthOutcome::Declined(login, error) => (retry_declined(relay, login, error).await?, true),
         AuthOutcome::Closed(ForwardingStopReason::ServerClosed) => {
             return Err(CloseReason::Silent("server"));
@@ -88,9 +117,9 @@ pub(super) async fn log_in(
     if changed_server {
         relay.state_mut().on_migrated();
     }
-    if greeted.client_capabilities & MIGRATION_CAPABILITIES != MIGRATION_CAPABILITIES {
+    if client_capabilities & MIGRATION_CAPABILITIES != MIGRATION_CAPABILITIES {
         let status = relay.state().status.flags_after_rollback();
-        downgrade_responses(&mut relay.client.io, greeted.client_capabilities, status);
+        downgrade_responses(&mut relay.client.io, client_capabilities, status);
     }
     Ok(account)
 }

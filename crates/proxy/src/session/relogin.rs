@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use quorate_mysql_wire::{Credential, log_in_as_client};
+use quorate_mysql_wire::{ConnectError, Credential, log_in_as_client};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::error::{LoginFailure, MigrationError};
@@ -11,10 +11,12 @@ use super::replay::{ReplayTarget, replay_settings};
 use super::server::BackendSession;
 use super::state::SessionState;
 use crate::LoginCheckError;
+use crate::account_snapshot::AccountChange;
 use crate::backend::port_kind::{PortKind, RECONNECT_DELAY};
 use crate::backend::proxy::Proxy;
 use crate::backend::{BackendConnection, BackendPrimaryOrReplica};
 use crate::login::authenticate::ClientAccount;
+use crate::login::socket_tls::{self, SECURE_TRANSPORT_REQUIRED};
 use crate::packets::frames::LOGIN_STEP_TIMEOUT;
 
 /// Maximum time that the lookup of a session's account delays its first command.
@@ -63,12 +65,22 @@ impl<'a> Relogin<'a> {
         }
         let accounts = &self.proxy.parts.accounts;
         let (client, user) = (self.client_address(), &self.account.login.user);
-        let lookup = accounts.snapshot_after_login(served_by.node(), client, user);
-        let snapshot = tokio::select! {
-            biased;
-            snapshot = timeout(SNAPSHOT_TIMEOUT, lookup) => snapshot.ok().flatten(),
-            () = self.proxy.wait_until_backend_lost(served_by) => None,
+        let (node, mut snapshot) = (served_by.node(), None);
+        let lookup = async {
+            snapshot = accounts.snapshot_after_login(node, client, user).await;
+            if let Some(account) = &mut snapshot
+                && account.needs_all_hashes
+                && account.password_hashes.len() > 1
+                && let Ok(Credential::Password(password)) = self.credential()
+            {
+                account.used_hash = accounts.used_hash(node, user, &password, account).await;
+            }
         };
+        tokio::select! {
+            biased;
+            _ = timeout(SNAPSHOT_TIMEOUT, lookup) => {}
+            () = self.proxy.wait_until_backend_lost(served_by) => {}
+        }
         if let Some(snapshot) = snapshot {
             self.account.snapshot.get_or_init(|| snapshot);
         }
@@ -175,8 +187,8 @@ impl<'a> Relogin<'a> {
         state: &SessionState,
     ) -> Result<BackendSession, LoginFailure> {
         let (proxy, account) = (self.proxy, self.account);
-        let tls = account
-            .has_tls
+        let has_socket_tls = proxy.uses_socket_tls(account.peer, account.has_tls);
+        let tls = (account.has_tls || has_socket_tls)
             .then(|| proxy.parts.frontend.backend_tls())
             .flatten();
         let (gate, client, credential) = (backend.gate, account.login.clone(), credential.clone());
@@ -196,12 +208,22 @@ impl<'a> Relogin<'a> {
         let Ok(Ok(login)) = login.await else {
             return Err(LoginFailure::Timeout);
         };
+        if matches!(&login, Err(ConnectError::Server(error)) if error.code == SECURE_TRANSPORT_REQUIRED)
+        {
+            proxy.on_secure_transport_required();
+        }
         let (stream, greeting) = login.map_err(LoginFailure::Connect)?;
         if let Some(first) = first {
             first.mark_succeeded();
         }
         backend.gate = stream.into_io().0;
+        if has_socket_tls
+            && !socket_tls::allows_account(&mut backend.gate, account.login.capabilities).await?
+        {
+            return Err(AccountChange::TlsRequirement.into());
+        }
         let mut server = BackendSession::new(backend);
+        server.has_socket_tls = has_socket_tls;
         server.on_login(proxy, account, greeting.connection_id);
         let is_primary = matches!(server.served_by, BackendPrimaryOrReplica::Primary(_));
         let may_write = is_primary && self.port.is_writable();

@@ -68,6 +68,8 @@ pub(super) struct BackendSession {
     pub(super) connected_at: Instant,
     /// The server's connection id, by which the session's transactions are found in the Raft log.
     pub(super) connection_id: u32,
+    /// See [`crate::login::socket_tls`].
+    pub(super) has_socket_tls: bool,
     ticket: Option<CommitTicket>,
     listing: Option<ConnectionListing>,
     /// Set after the login, which has its own timeout.
@@ -85,6 +87,7 @@ impl BackendSession {
             _read_slot: backend.slot,
             connected_at: Instant::now(),
             connection_id: 0,
+            has_socket_tls: false,
             ticket: backend.ticket,
             listing: None,
             route: None,

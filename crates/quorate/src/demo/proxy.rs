@@ -22,6 +22,7 @@ pub(super) async fn start(
         cert: dir.path().join("applications.pem"),
         key: dir.path().join("applications-key.pem"),
         dir: None,
+        admit_without_migration: true,
         listen: ProxyListenConfig {
             read_write: vec![Endpoint::Tcp("127.0.0.1:0".to_owned())],
             ..ProxyListenConfig::default()

@@ -9053,6 +9053,19 @@ pub struct ProxyAccountReply {
     #[prost(bool, tag = "6")]
     pub locks_after_failures: bool,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct IdentifyPasswordRequest {
+    #[prost(string, tag = "1")]
+    pub user: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub password: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct IdentifyPasswordReply {
+    /// One of `password_digests`.
+    #[prost(string, tag = "1")]
+    pub password_digest: ::prost::alloc::string::String,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CommitsRequest {
     #[prost(fixed64, tag = "1")]
@@ -9295,6 +9308,33 @@ pub mod proxies_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quorate.v1.Proxies", "Account"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns which of an account's two passwords a session has used. The reply for any other
+        /// password is one of the two as well, so it confirms no guess. Releases up to 0.4.0 do not
+        /// implement this method.
+        pub async fn identify_password(
+            &mut self,
+            request: impl tonic::IntoRequest<super::IdentifyPasswordRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::IdentifyPasswordReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.v1.Proxies/IdentifyPassword",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.v1.Proxies", "IdentifyPassword"));
             self.inner.unary(req, path, codec).await
         }
         /// Succeeds if this node's server is running.
@@ -9575,6 +9615,16 @@ pub mod proxies_server {
             tonic::Response<super::ProxyAccountReply>,
             tonic::Status,
         >;
+        /// Returns which of an account's two passwords a session has used. The reply for any other
+        /// password is one of the two as well, so it confirms no guess. Releases up to 0.4.0 do not
+        /// implement this method.
+        async fn identify_password(
+            &self,
+            request: tonic::Request<super::IdentifyPasswordRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::IdentifyPasswordReply>,
+            tonic::Status,
+        >;
         /// Succeeds if this node's server is running.
         async fn server_survived(
             &self,
@@ -9796,6 +9846,51 @@ pub mod proxies_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = AccountSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.v1.Proxies/IdentifyPassword" => {
+                    #[allow(non_camel_case_types)]
+                    struct IdentifyPasswordSvc<T: Proxies>(pub Arc<T>);
+                    impl<
+                        T: Proxies,
+                    > tonic::server::UnaryService<super::IdentifyPasswordRequest>
+                    for IdentifyPasswordSvc<T> {
+                        type Response = super::IdentifyPasswordReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::IdentifyPasswordRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Proxies>::identify_password(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = IdentifyPasswordSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
