@@ -1,6 +1,7 @@
 //! The latest state that features have published for the status and for each other. The core cannot see it.
 
 pub(crate) mod backlog;
+pub(crate) mod connected_proxies;
 pub(crate) mod reported_state;
 pub(crate) mod unchecked_tables;
 
@@ -11,6 +12,7 @@ use quorate_types::{DiscardedTransactions, FollowStatus, NodeId, SchemaChangePro
 use tokio::sync::{Notify, watch};
 
 use self::backlog::LocalApplyBacklog;
+use self::connected_proxies::ConnectedProxies;
 use self::reported_state::{PeerStates, ReportedState};
 use self::unchecked_tables::UncheckedTables;
 use crate::core::context::NodeContext;
@@ -49,6 +51,7 @@ pub(crate) struct FeatureState {
     pub(crate) unchecked_tables: watch::Sender<UncheckedTables>,
     /// The state in the peers' current status reports. It is never older than the cluster view.
     pub(crate) peer_states: watch::Sender<PeerStates>,
+    pub(crate) proxies: ConnectedProxies,
 }
 
 impl FeatureState {

@@ -3,6 +3,7 @@
 mod owners;
 mod paths;
 mod report;
+mod standalone_proxy;
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
@@ -31,9 +32,11 @@ use crate::machine::{buffer_pool, parts, peer_mysql};
 /// MySQL server (if it is running), and compares the settings with those of reachable peers. Run it
 /// as the user that runs the node. Nothing is changed. The exit code is 1 if a problem prevents the
 /// node from starting.
+///
+/// With the config file of a standalone proxy, checks its files and its connection to each node.
 #[derive(Debug, clap::Args)]
 pub(crate) struct CheckArgs {
-    /// Path to the node's config file.
+    /// Path to the config file of the node or proxy.
     #[arg(long, value_name = "FILE", default_value = crate::machine::NODE_CONFIG)]
     pub(crate) config: PathBuf,
     #[command(flatten)]
@@ -46,6 +49,10 @@ pub(crate) async fn run(args: &CheckArgs) -> anyhow::Result<()> {
 }
 
 async fn check(args: &CheckArgs) -> anyhow::Result<()> {
+    if let Some(report) = standalone_proxy::check(&args.config).await {
+        args.output.print(&report, PreflightCheckReport::format)?;
+        return report.ensure_can_start();
+    }
     let config = match Config::load(&args.config) {
         Ok(config) => config,
         Err(error) => {

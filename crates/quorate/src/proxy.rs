@@ -69,31 +69,19 @@ async fn serve(config: ProxyConfig) -> anyhow::Result<()> {
         select(pin!(terminate.recv()), pin!(interrupt.recv())).await;
     };
     let (mut hangup, listen) = (signal(SignalKind::hangup())?, config.listen.clone());
-    let mut sockets = Vec::new();
-    for address in [
-        &listen.read_write,
-        &listen.read_only,
-        &listen.read_write_split,
-        &listen.http,
-    ]
-    .into_iter()
-    .flatten()
-    {
-        if let Endpoint::Unix(path) = address {
-            anyhow::ensure!(
-                path.parent().is_some_and(Path::is_dir),
-                "the directory of {} does not exist; create it, or change [listen]",
-                path.display()
-            );
-            remove_stale_socket(path).await?;
-            sockets.push(path);
-        }
+    for path in listen.sockets() {
+        anyhow::ensure!(
+            path.parent().is_some_and(Path::is_dir),
+            "the directory of {} does not exist; create it, or change [listen]",
+            path.display()
+        );
+        remove_stale_socket(path).await?;
     }
     let mut proxy =
         StandaloneProxy::start(TokioNet, config, RandomState::new().hash_one(()) as u32).await?;
     let mut http = listen_on_all(&TokioNet, &listen.http).await?;
     http.incoming = limit_pending(http.incoming, HTTP_CONNECTIONS_MAX);
-    for path in sockets {
+    for path in listen.sockets() {
         std::fs::set_permissions(path, Permissions::from_mode(SOCKET_MODE))?;
     }
     tokio::spawn(quorate_node::http::serve(http, proxy.router()));

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use quorate_net::{ClusterTls, Endpoint};
 use quorate_proxy::{DrainStage, ProxyHandle, StoredPrograms, StreamConnector};
 use quorate_types::{ClusterView, NodeId, Role};
-use quorate_wire::v1::proxy_view;
+use quorate_wire::v1::{ProxyReport, proxy_view};
 use tokio::sync::watch;
 use tonic::{Response, Status};
 
@@ -115,6 +115,15 @@ impl RemoteCluster {
     {
         self.with_link(node, |link| async move { link.call(kind, request).await })
             .await
+    }
+
+    pub(crate) fn own_report(&self) -> ProxyReport {
+        let ports = self.ports.get();
+        ProxyReport {
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            sessions: ports.map_or(0, |ports| ports.drain().open_connections() as u64),
+            pinned_sessions: ports.map_or(0, |ports| ports.pinned_sessions().values().sum()),
+        }
     }
 
     pub(crate) fn settings(&self) -> proxy_view::Settings {

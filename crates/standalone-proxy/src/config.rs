@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use quorate_net::Endpoint;
+use quorate_net::{ApplicationPortTls, ClusterTls, Endpoint, TlsError};
 use quorate_types::NodeId;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
@@ -39,6 +39,25 @@ pub struct ProxyListenConfig {
     pub read_write_split: Vec<Endpoint>,
     #[serde(deserialize_with = "addresses")]
     pub http: Vec<Endpoint>,
+}
+
+impl ProxyListenConfig {
+    /// Returns the paths of all Unix sockets.
+    pub fn sockets(&self) -> impl Iterator<Item = &Path> {
+        let ports = [
+            &self.read_write,
+            &self.read_only,
+            &self.read_write_split,
+            &self.http,
+        ];
+        ports
+            .into_iter()
+            .flatten()
+            .filter_map(|address| match address {
+                Endpoint::Unix(path) => Some(path.as_path()),
+                Endpoint::Tcp(_) => None,
+            })
+    }
 }
 
 fn addresses<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<Endpoint>, D::Error> {
@@ -101,6 +120,16 @@ impl ProxyConfig {
             *path = base_dir.join(&*path);
         }
         Ok(config)
+    }
+
+    /// Loads the certificates for clients, and those for the nodes if the cluster has TLS.
+    pub(crate) fn load_tls(&self) -> Result<(ApplicationPortTls, Option<ClusterTls>), TlsError> {
+        let ports = ApplicationPortTls::load(&self.cert, &self.key)?;
+        let nodes = self
+            .ca
+            .as_ref()
+            .map(|ca| ClusterTls::load(ca, &self.cert, &self.key));
+        Ok((ports, nodes.transpose()?))
     }
 }
 

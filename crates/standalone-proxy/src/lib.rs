@@ -11,6 +11,7 @@ mod accounts;
 mod cluster;
 mod config;
 mod link;
+mod preflight;
 mod remote;
 mod reports;
 mod schema_changes;
@@ -37,6 +38,7 @@ use tokio::time::{sleep, timeout};
 use self::accounts::RemoteAccounts;
 use self::cluster::RemoteCluster;
 pub use self::config::{ProxyConfig, ProxyListenConfig};
+pub use self::preflight::preflight;
 use self::remote::RemoteServices;
 use self::schema_changes::RemoteSchemaChanges;
 
@@ -112,11 +114,7 @@ impl StandaloneProxy {
         mut ports: [Listener; 3],
         random: u32,
     ) -> Result<Self, ProxyStartError> {
-        let port_tls = ApplicationPortTls::load(&config.cert, &config.key)?;
-        let tls = config
-            .ca
-            .map(|ca| ClusterTls::load(&ca, &config.cert, &config.key))
-            .transpose()?;
+        let (port_tls, tls) = config.load_tls()?;
         let cluster = Arc::new(RemoteCluster::new(net, tls));
         let (mut registry, is_ready, mut tasks) =
             (Registry::default(), Gauge::default(), JoinSet::new());

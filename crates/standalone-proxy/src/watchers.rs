@@ -10,7 +10,7 @@ use hyper_util::rt::TokioIo;
 use quorate_net::Endpoint;
 use quorate_proxy::{ProxyPortService, StoredPrograms};
 use quorate_types::NodeId;
-use quorate_wire::v1::{ProxyHoldReply, ProxyUpdate};
+use quorate_wire::v1::{ProxyHoldReply, ProxyUpdate, ProxyView};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -28,7 +28,7 @@ const MEMBERS_FILE: &str = "members.txt";
 
 /// The reason why a node's stream has ended. Clients can see the message.
 #[derive(Debug, thiserror::Error)]
-enum WatchError {
+pub(crate) enum WatchError {
     #[error("{}", root_cause(.0))]
     Connect(#[from] tonic::transport::Error),
     #[error("{}", std::error::Error::source(.0).map_or_else(|| .0.message().to_owned(), root_cause))]
@@ -103,7 +103,7 @@ pub(crate) async fn watch_members(
     }
 }
 
-fn read_members(dir: &Path) -> BTreeMap<NodeId, Endpoint> {
+pub(crate) fn read_members(dir: &Path) -> BTreeMap<NodeId, Endpoint> {
     let text = std::fs::read_to_string(dir.join(MEMBERS_FILE)).unwrap_or_default();
     text.lines()
         .filter_map(|line| line.split_once(' '))
@@ -177,13 +177,35 @@ async fn open(
     Ok((client, updates))
 }
 
+/// Connects to a node, and returns its current view.
+pub(crate) async fn fetch_view(
+    cluster: &Arc<RemoteCluster>,
+    node: NodeId,
+    address: &Endpoint,
+) -> Result<ProxyView, WatchError> {
+    let replies = watch::Sender::default();
+    let (_client, mut updates) = timeout(
+        SILENCE_TIMEOUT,
+        open(cluster, node, address, replies.subscribe()),
+    )
+    .await??;
+    let update = timeout(SILENCE_TIMEOUT, updates.message()).await??;
+    let view = update
+        .and_then(|update| update.view)
+        .ok_or(WatchError::Closed)?;
+    match view.node == node.0 {
+        true => Ok(view),
+        false => Err(WatchError::OtherNode(view.node)),
+    }
+}
+
 /// Connects to a node, and applies its updates until that fails.
 async fn receive(
     cluster: &Arc<RemoteCluster>,
     node: NodeId,
     address: &Endpoint,
 ) -> Result<std::convert::Infallible, WatchError> {
-    let replies = watch::Sender::default();
+    let replies = watch::Sender::<ProxyHoldReply>::default();
     let (client, mut updates) = timeout(
         SILENCE_TIMEOUT,
         open(cluster, node, address, replies.subscribe()),
@@ -197,8 +219,8 @@ async fn receive(
     loop {
         let update = tokio::select! {
             biased;
-            reply = &mut reply => {
-                replies.send_replace(reply);
+            (hold_id, is_idle) = &mut reply => {
+                replies.send_modify(|reply| (reply.hold_id, reply.is_idle) = (hold_id, is_idle));
                 continue;
             }
             update = timeout(SILENCE_TIMEOUT, updates.message()) => update??.ok_or(WatchError::Closed)?,
@@ -226,6 +248,9 @@ async fn receive(
         if !was_connected {
             tracing::info!(%node, %address, "connected to node");
         }
+        let report = Some(cluster.own_report());
+        replies
+            .send_if_modified(|reply| std::mem::replace(&mut reply.report, report) != reply.report);
         if let Some(request) = update.hold {
             let held = cluster
                 .ports
@@ -235,10 +260,7 @@ async fn receive(
             let hold_id = update.hold_id;
             reply.set(
                 OptionFuture::from(held)
-                    .map(move |is_idle| ProxyHoldReply {
-                        hold_id,
-                        is_idle: is_idle.flatten() != Some(false),
-                    })
+                    .map(move |is_idle| (hold_id, is_idle.flatten() != Some(false)))
                     .fuse(),
             );
         }

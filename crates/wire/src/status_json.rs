@@ -50,6 +50,9 @@ pub struct StatusJson {
     /// The last failover that the responding node knows of.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_failover: Option<FailoverJson>,
+    /// The standalone proxies that are connected to the responding node. Omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub proxies: Vec<ProxyJson>,
     /// The listen addresses of the responding node's application ports, by config key. Only over HTTP.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub ports: BTreeMap<String, String>,
@@ -86,6 +89,26 @@ pub struct StatusJson {
     /// or if there is no primary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub following: Option<ExternalSourceJson>,
+}
+
+/// A standalone proxy. Of release 0.4.0, only the address is known.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProxyJson {
+    pub address: String,
+    pub version: Option<String>,
+    pub sessions: Option<u64>,
+    pub pinned_sessions: Option<u64>,
+}
+
+impl From<crate::v1::ProxyStatus> for ProxyJson {
+    fn from(proxy: crate::v1::ProxyStatus) -> Self {
+        Self {
+            address: proxy.address,
+            sessions: proxy.report.as_ref().map(|report| report.sessions),
+            pinned_sessions: proxy.report.as_ref().map(|report| report.pinned_sessions),
+            version: proxy.report.map(|report| report.version),
+        }
+    }
 }
 
 /// The state of replication from an external source (`quorate follow`). Present only while clients
@@ -449,6 +472,7 @@ impl StatusJson {
             nodes: view.nodes.iter().map(node).collect(),
             recent: Vec::new(),
             last_failover: None,
+            proxies: Vec::new(),
             ports: BTreeMap::new(),
             node: None,
             name: String::new(),

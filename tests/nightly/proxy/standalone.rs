@@ -1,10 +1,12 @@
 //! Logins, reads and resource use with standalone proxies.
 
+use std::process::Command;
 use std::time::Duration;
 
 use mysql_async::prelude::Queryable;
 use mysql_async::{ChangeUserOpts, Conn, OptsBuilder};
-use quorate_tests::{Cluster, ClusterOptions, SqlClient, SqlError};
+use quorate_tests::{Cluster, ClusterOptions, SqlClient, SqlError, eventually};
+use serde_json::{Value, json};
 
 use crate::BINARY;
 
@@ -99,6 +101,77 @@ async fn reads_see_the_commits_of_another_proxy() {
             .await
             > Some(0.0)
     );
+    cluster.stop();
+}
+
+#[tokio::test]
+async fn status_lists_the_proxy_and_check_tests_its_nodes() {
+    let mut cluster = start_cluster("proxy-status").await;
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
+    let proxy = cluster.spawn_proxy(&[primary]).await;
+    proxy.wait_until_ready().await;
+    let (_idle, mut pinned) = (proxy.connect().await, proxy.connect().await);
+    pinned.run_all(&["DO GET_LOCK('a', 0)"]).await;
+    let listed = json!([{"address": "127.0.0.1", "version": env!("CARGO_PKG_VERSION"), "sessions": 2, "pinned_sessions": 1}]);
+    let lists = async |cluster: &Cluster, expected: &Value| {
+        let command = cluster
+            .run_command(primary, &["status", "--json"])
+            .await
+            .ok();
+        let texts = [command, cluster.node(primary).http_get("/api/status").await];
+        texts
+            .map(|text| text.unwrap().parse::<Value>().unwrap())
+            .iter()
+            .all(|status| status["proxies"] == *expected)
+    };
+    assert!(eventually(TIMEOUT, async || lists(&cluster, &listed).await).await);
+    assert!(
+        cluster
+            .run_command(primary, &["status"])
+            .await
+            .unwrap()
+            .contains("PROXY")
+    );
+
+    // The exit code, the number of nodes that respond, and the worst finding.
+    let check = || {
+        let output = Command::new(BINARY)
+            .args(["check", "--json", "--config"])
+            .arg(&proxy.config_file)
+            .output()
+            .unwrap();
+        let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+        json!([
+            output.status.code(),
+            report["reached_nodes"].as_object().unwrap().len(),
+            report["findings"][0]["severity"]
+        ])
+    };
+    assert_eq!(check(), json!([0, 3, null]));
+    let replica = cluster.others(primary)[0];
+    cluster.kill_node(replica).await;
+    assert!(eventually(TIMEOUT, async || check() == json!([0, 2, "warning"])).await);
+    let replace = |file: &std::path::Path, old, new| {
+        std::fs::write(
+            file,
+            std::fs::read_to_string(file).unwrap().replace(old, new),
+        )
+        .unwrap()
+    };
+    replace(&cluster.node(replica).config(), "\nprox", "\n# prox");
+    cluster.node_mut(replica).start(false);
+    cluster.wait_until_healthy(TIMEOUT).await;
+    assert_eq!(check(), json!([1, 2, "error"]));
+    for (old, new) in [
+        ("'ca.pem'", "'proxy-ca.pem'"),
+        ("proxy-key", "missing"),
+        ("cert =", "crt ="),
+    ] {
+        replace(&proxy.config_file, old, new);
+        assert_eq!(check(), json!([1, 0, "error"]), "{new}");
+    }
+    drop(proxy);
+    assert!(eventually(TIMEOUT, async || lists(&cluster, &Value::Null).await).await);
     cluster.stop();
 }
 

@@ -53,8 +53,27 @@ pub fn render_status(status: &StatusJson) -> String {
         );
     }
     append_versions_and_backup(status, &mut text);
+    append_proxy_table(status, &mut text);
     append_log_table(status, &mut text);
     text
+}
+
+fn append_proxy_table(status: &StatusJson, text: &mut String) {
+    if status.proxies.is_empty() {
+        return;
+    }
+    let or_dash =
+        |count: Option<u64>| count.map_or_else(|| "-".to_owned(), |count| count.to_string());
+    let rows = status.proxies.iter().map(|proxy| {
+        [
+            proxy.address.clone(),
+            proxy.version.as_deref().unwrap_or("unknown").to_owned(),
+            or_dash(proxy.sessions),
+            or_dash(proxy.pinned_sessions),
+        ]
+    });
+    text.push('\n');
+    *text += &format_table(["PROXY", "VERSION", "SESSIONS", "PINNED"], rows);
 }
 
 /// Returns the text that follows the description of a failover.

@@ -139,6 +139,7 @@ impl Admin for AdminService {
         self.context.shared.status_refresh.wait().await;
         let view = self.context.cluster_view();
         let mut reply = quorate_wire::status_reply(self.context.node(), &view);
+        reply.proxies = FeatureState::of(&self.context).proxies.list().collect();
         reply.last_failover = self.context.recent.history().last_failover();
         Ok(Response::new(reply))
     }

@@ -184,7 +184,13 @@ impl Proxies for ProxiesService {
             .try_acquire_owned();
         let permit =
             permit.map_err(|_| Status::resource_exhausted("too many proxies have this address"))?;
-        let updates = updates::stream(&self.context, self.views.clone(), request.into_inner());
+        let address = CallerIdentity::from_request(&request).address();
+        let updates = updates::stream(
+            &self.context,
+            self.views.clone(),
+            address,
+            request.into_inner(),
+        );
         Ok(Response::new(
             updates
                 .map(move |update| {

@@ -1,5 +1,6 @@
 //! The stream on which a standalone proxy receives the routing state, and the requests to pause.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +16,7 @@ use tokio_stream::wrappers::WatchStream;
 use tonic::Streaming;
 
 use crate::core::context::NodeContext;
+use crate::feature_state::FeatureState;
 use crate::tasks::BackgroundTasks;
 
 /// A proxy treats a node as vanished after 700 ms without an update.
@@ -106,6 +108,7 @@ fn settings(config: &Config) -> proxy_view::Settings {
 pub(super) fn stream(
     context: &NodeContext,
     views: watch::Receiver<ProxyView>,
+    address: Option<IpAddr>,
     replies: Streaming<ProxyHoldReply>,
 ) -> BoxStream<'static, ProxyUpdate> {
     let mut programs = context.serving.stored_programs();
@@ -131,10 +134,14 @@ pub(super) fn stream(
             ..ProxyUpdate::default()
         }))
     });
+    let listed = FeatureState::of(context).proxies.add(address);
     let receive = async move {
         let mut replies = replies;
         while let Ok(Some(reply)) = replies.message().await {
             exchange.send_modify(|exchange| exchange.on_reply(reply.hold_id, reply.is_idle));
+            if let Some(report) = reply.report {
+                listed.on_report(report);
+            }
         }
     };
     stream::iter([first])

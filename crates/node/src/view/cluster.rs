@@ -419,6 +419,8 @@ impl StatusSource for ClusterViewBuilder {
         let mut status = StatusJson::from_view(&self.context.cluster_view());
         status.recent = self.context.recent.recent_events();
         status.node = Some(self.context.node().0);
+        let proxies = FeatureState::of(&self.context).proxies.list();
+        status.proxies = proxies.map(Into::into).collect();
         status.last_failover = self
             .context
             .recent

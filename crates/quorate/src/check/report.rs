@@ -1,12 +1,14 @@
 //! The result of `quorate check`, as text and as JSON.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
 use anyhow::ensure;
 use quorate_config::ConfigLoadError;
 use quorate_mysqld::{MysqlInstallation, PreflightFinding, Severity};
-use quorate_types::error_chain;
+use quorate_net::Endpoint;
+use quorate_types::{NodeId, error_chain};
 use serde::Serialize;
 
 /// The findings of all checks, most severe first.
@@ -15,6 +17,9 @@ pub(super) struct PreflightCheckReport {
     can_start: bool,
     /// `None` on a witness, and if no usable mysqld was found.
     mysqld: Option<MysqldBinary>,
+    /// Only for a standalone proxy: the address of each node that has responded, by its ID.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reached_nodes: Option<BTreeMap<u64, String>>,
     findings: Vec<PreflightCheckFinding>,
 }
 
@@ -69,10 +74,24 @@ impl PreflightCheckReport {
         Self {
             can_start: !findings.iter().any(is_blocking),
             mysqld,
+            reached_nodes: None,
             findings: findings
                 .into_iter()
                 .map(PreflightCheckFinding::from)
                 .collect(),
+        }
+    }
+
+    pub(super) fn of_proxy(
+        reached: &BTreeMap<NodeId, Endpoint>,
+        findings: Vec<PreflightFinding>,
+    ) -> Self {
+        let reached = reached
+            .iter()
+            .map(|(id, address)| (id.0, address.to_string()));
+        Self {
+            reached_nodes: Some(reached.collect()),
+            ..Self::new(None, findings)
         }
     }
 
@@ -97,6 +116,9 @@ impl PreflightCheckReport {
         if let Some(MysqldBinary { version, path }) = &self.mysqld {
             let _ = writeln!(text, "mysqld {version}: {}", path.display());
         }
+        for (id, address) in self.reached_nodes.iter().flatten() {
+            let _ = writeln!(text, "reached node {id} at {address}");
+        }
         for finding in &self.findings {
             let label = match finding.severity {
                 FindingSeverity::Error => "ERROR",
@@ -106,7 +128,10 @@ impl PreflightCheckReport {
             let _ = writeln!(text, "{label}: {}\n    {}", finding.problem, finding.advice);
         }
         if self.can_start {
-            text.push_str("no errors found; the node can start\n");
+            text.push_str(match self.reached_nodes {
+                Some(_) => "no errors found; the proxy can start\n",
+                None => "no errors found; the node can start\n",
+            });
         }
         text
     }
@@ -114,9 +139,13 @@ impl PreflightCheckReport {
     pub(super) fn ensure_can_start(&self) -> anyhow::Result<()> {
         let is_error =
             |finding: &&PreflightCheckFinding| finding.severity == FindingSeverity::Error;
+        let effect = match self.reached_nodes {
+            Some(_) => "prevent the proxy from working reliably",
+            None => "prevent the node from starting",
+        };
         ensure!(
             self.can_start,
-            "{} of {} findings prevent the node from starting",
+            "{} of {} findings {effect}",
             self.findings.iter().filter(is_error).count(),
             self.findings.len()
         );

@@ -1794,6 +1794,28 @@ pub struct HistoryEntry {
     #[prost(uint64, optional, tag = "8")]
     pub write_pause_ms: ::core::option::Option<u64>,
 }
+/// A standalone proxy that is connected to a node.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProxyStatus {
+    /// The IP address from which it has connected.
+    #[prost(string, tag = "1")]
+    pub address: ::prost::alloc::string::String,
+    /// Unset for release 0.4.0.
+    #[prost(message, optional, tag = "2")]
+    pub report: ::core::option::Option<ProxyReport>,
+}
+/// The claims of a standalone proxy about itself.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProxyReport {
+    #[prost(string, tag = "1")]
+    pub version: ::prost::alloc::string::String,
+    /// Its open client connections.
+    #[prost(uint64, tag = "2")]
+    pub sessions: u64,
+    /// The sessions on its writable ports that cannot migrate.
+    #[prost(uint64, tag = "3")]
+    pub pinned_sessions: u64,
+}
 /// A change of a shared setting, which only the primary accepts.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SettingEdit {
@@ -1906,6 +1928,9 @@ pub struct StatusReply {
     pub backup_proof_age_s: ::core::option::Option<u64>,
     #[prost(message, optional, tag = "70")]
     pub last_failover: ::core::option::Option<HistoryEntry>,
+    /// The standalone proxies that are connected to the responding node.
+    #[prost(message, repeated, tag = "71")]
+    pub proxies: ::prost::alloc::vec::Vec<ProxyStatus>,
 }
 /// A node whose outdated binary keeps the cluster from using the listed features.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -8937,12 +8962,15 @@ pub struct ProxyUpdate {
     #[prost(uint64, tag = "4")]
     pub hold_id: u64,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ProxyHoldReply {
     #[prost(uint64, tag = "1")]
     pub hold_id: u64,
     #[prost(bool, tag = "2")]
     pub is_idle: bool,
+    /// When this changes, the proxy repeats its last reply.
+    #[prost(message, optional, tag = "3")]
+    pub report: ::core::option::Option<ProxyReport>,
 }
 /// The part of a node's cluster view that routing depends on.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -40,8 +40,8 @@ async fn change_has_the_settings_and_the_role_of_its_session() {
             "MODIFY n BIGINT COMMENT 'größe'",
         ),
         (
-            "sql_mode = CONCAT('ALLOW_', 'INVALID_DATES')",
-            "ADD d DATE DEFAULT '2026-02-31', FORCE",
+            "sql_mode = CONCAT('TRADI', 'TIONAL')",
+            "ADD d DATE DEFAULT '2026-02-28', FORCE",
         ),
         (
             "time_zone = '+09:00', wait_timeout = GREATEST(1, 90)",
