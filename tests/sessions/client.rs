@@ -39,6 +39,7 @@ const COM_RESET_CONNECTION: u8 = 31;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Maximum number of characters of each command in the report of a hang.
 const MAX_HISTORY_CHARS: usize = 300;
+pub(crate) const CLOSED_WITHOUT_ERROR: &str = "the connection was closed";
 
 pub(crate) struct RawClient {
     stream: PacketStream,
@@ -131,7 +132,7 @@ impl RawClient {
                 tokio::time::timeout(RESPONSE_TIMEOUT, self.send_step(step, &mut responses)).await;
             let lost = match result {
                 Ok(Some(())) => take_disconnect_error(&mut responses),
-                Ok(None) => Some(format!("the connection was closed: {}", self.last_error)),
+                Ok(None) => Some(format!("{CLOSED_WITHOUT_ERROR}: {}", self.last_error)),
                 Err(_) => panic!(
                     "HANG: no response within {RESPONSE_TIMEOUT:?} to the last of:{}",
                     self.history()

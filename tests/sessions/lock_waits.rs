@@ -1,8 +1,8 @@
 //! Tests commands that are waiting for another session's lock when the primary is killed.
 //!
-//! The holder assumes that it still has the lock until it gets an error, so the waiting command
-//! must not be executed on the new primary. Switchovers are not tested here: they close the
-//! holder's session first, as `KILL` does.
+//! The holder assumes that it still has the lock until it gets an error, so waiting DDL and requests for a lock must
+//! not be executed on the new primary. A statement that only locks or changes rows may be retried, like any bystander
+//! of a crash. Switchovers are not tested here: they close the holder's session first, as `KILL` does.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use quorate_tests::eventually;
 use quorate_types::{NodeId, SplitMix64};
 
-use crate::client::RawClient;
+use crate::client::{CLOSED_WITHOUT_ERROR, RawClient};
 use crate::disconnects::is_justified_in_flight;
 use crate::fixtures::SESSION_ACCOUNT;
 use crate::response::Response;
@@ -103,7 +103,12 @@ pub(crate) async fn run_lock_waits(
     testbed.restore_cluster().await;
     let mut violations = Vec::new();
     for ((lock, wait), responses) in chosen.iter().zip(responses) {
+        let may_be_retried = !["GET_LOCK", "TABLE"].iter().any(|word| wait.contains(word));
         match responses?.last() {
+            Some(Response::Ok { .. } | Response::ResultSet { .. }) if may_be_retried => {}
+            // A read that is not retried fails as on a plain server, without an error packet.
+            Some(Response::ConnectionLost(reason))
+                if wait.starts_with("SELECT") && reason.starts_with(CLOSED_WITHOUT_ERROR) => {}
             Some(Response::Ok { .. } | Response::ResultSet { .. }) => violations.push(format!(
                 "`{wait}` was executed although it was waiting for the lock taken by `{lock}`, \
                  whose holder was never notified of losing it"

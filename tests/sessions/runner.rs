@@ -117,7 +117,10 @@ async fn start(args: &Args) -> Result<Testbed, String> {
     let _ = std::fs::remove_dir_all(&certs);
     let options = ClusterOptions {
         config: client_port_tls_config(&certs, binary),
-        mysqld_extra: vec![MAX_CONNECTIONS_OPTION.to_owned()],
+        // As on the reference server, the option also sets the character set that a reset restores.
+        mysqld_extra: [MAX_CONNECTIONS_OPTION, "--character_set_server=utf8mb4"]
+            .map(str::to_owned)
+            .into(),
         relays: false,
         entry: EntryPoint::for_test(&test_name),
         ..ClusterOptions::default()

@@ -7,10 +7,11 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use quorate_proxy::{AccountSnapshot, AccountVerifier, LoginCheckError, SharedRequests};
 use quorate_types::{NodeId, Secret};
 use quorate_wire::v1::{IdentifyPasswordRequest, Nothing, ProxyAccountReply, ProxyAccountRequest};
-use tokio::sync::Mutex;
+use tokio::time::Instant;
 use tonic::Status;
 
 use crate::cluster::RemoteCluster;
@@ -24,9 +25,12 @@ pub(crate) struct RemoteAccounts {
     /// By node, user name, and whether the login has already happened.
     lookups: SharedRequests<(NodeId, String, bool), Result<ProxyAccountReply, Status>>,
     liveness_checks: SharedRequests<NodeId, bool>,
-    /// The digest of each identified password, by a keyed hash of the password and its account's digests. Locked during
-    /// a request, which costs the node thousands of hash rounds.
+    /// When the last such check of each node has failed.
+    found_dead_at: Mutex<BTreeMap<NodeId, Instant>>,
+    /// The digest of each identified password, by a keyed hash of the password and its account's digests. Each
+    /// request costs the node thousands of hash rounds.
     identified: Mutex<BTreeMap<u64, String>>,
+    identifications: SharedRequests<(NodeId, u64), Option<String>>,
     hash_key: RandomState,
 }
 
@@ -36,7 +40,9 @@ impl RemoteAccounts {
             cluster,
             lookups: SharedRequests::default(),
             liveness_checks: SharedRequests::default(),
+            found_dead_at: Mutex::default(),
             identified: Mutex::default(),
+            identifications: SharedRequests::default(),
             hash_key: RandomState::new(),
         }
     }
@@ -115,31 +121,30 @@ impl AccountVerifier for RemoteAccounts {
         password: &'a Secret,
         account: &'a AccountSnapshot,
     ) -> BoxFuture<'a, Option<String>> {
-        async move {
-            let key = self
-                .hash_key
-                .hash_one((&account.password_hashes, password.expose()));
-            let mut identified = self.identified.lock().await;
-            if let Some(digest) = identified.get(&key) {
-                return Some(digest.clone());
-            }
-            let request = IdentifyPasswordRequest {
-                user: user.to_owned(),
-                password: password.expose().to_owned(),
-            };
-            let call = self
-                .cluster
-                .call(node, RequestKind::Account, |mut node| async move {
-                    node.identify_password(request).await
-                });
-            let digest = call.await.ok()?.password_digest;
+        let key = self
+            .hash_key
+            .hash_one((&account.password_hashes, password.expose()));
+        if let Some(digest) = self.identified.lock().get(&key) {
+            return std::future::ready(Some(digest.clone())).boxed();
+        }
+        let request = IdentifyPasswordRequest {
+            user: user.to_owned(),
+            password: password.expose().to_owned(),
+            password_digests: account.password_hashes.clone(),
+        };
+        let call = self
+            .cluster
+            .call(node, RequestKind::Account, |mut node| async move {
+                node.identify_password(request).await
+            });
+        let identify = call.map(move |reply| {
+            let (digest, mut identified) = (reply.ok()?.password_digest, self.identified.lock());
             if identified.len() >= IDENTIFIED_PASSWORDS_MAX {
                 identified.clear();
             }
-            let is_current = account.password_hashes.contains(&digest);
-            is_current.then(|| identified.entry(key).or_insert(digest).clone())
-        }
-        .boxed()
+            Some(identified.entry(key).or_insert(digest).clone())
+        });
+        self.identifications.get((node, key), identify).boxed()
     }
 
     fn server_survived(&self, node: NodeId) -> BoxFuture<'_, bool> {
@@ -155,7 +160,16 @@ impl AccountVerifier for RemoteAccounts {
             .call(node, RequestKind::ServerLoss, |mut node| async move {
                 node.server_survived(Nothing {}).await
             });
-        let check = call.map(move |reply| reply.is_ok() || is_stopping());
+        let asked_at = Instant::now();
+        let check = async move {
+            // A check that has waited behind a failed one could find a restarted server.
+            let was_dead = self.found_dead_at.lock().get(&node) > Some(&asked_at);
+            let has_survived = !was_dead && call.await.is_ok() || is_stopping();
+            if !has_survived {
+                self.found_dead_at.lock().insert(node, Instant::now());
+            }
+            has_survived
+        };
         self.liveness_checks.get(node, check).boxed()
     }
 }

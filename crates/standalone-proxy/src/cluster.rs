@@ -122,7 +122,10 @@ impl RemoteCluster {
         ProxyReport {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             sessions: ports.map_or(0, |ports| ports.drain().open_connections() as u64),
-            pinned_sessions: ports.map_or(0, |ports| ports.pinned_sessions().values().sum()),
+            pinned_sessions: ports
+                .into_iter()
+                .flat_map(ProxyHandle::pinned_sessions)
+                .collect(),
         }
     }
 

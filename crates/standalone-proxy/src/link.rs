@@ -17,7 +17,9 @@ use tonic::{Response, Status};
 const IN_FLIGHT_MAX: usize = 8;
 /// How long a request waits in the proxy. Thousands of searches of the log can be ahead of it.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Longer than any wait on a node.
+/// A start that waited longer could reach a new primary after that has forgotten its ticket, and repeat the change.
+const SCHEMA_CHANGE_QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout of a request that was sent. A node gives up each of its own waits after 10 s.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(12);
 
 pub(crate) type NodeClient = ProxiesClient<Channel>;
@@ -63,16 +65,16 @@ impl NodeLink {
         &self,
         kind: RequestKind,
     ) -> Result<(NodeClient, OwnedSemaphorePermit), Status> {
-        let permit = timeout(
-            QUEUE_TIMEOUT,
-            self.queues[kind as usize].clone().acquire_owned(),
-        )
-        .await;
+        let limit = match kind {
+            RequestKind::SchemaChange => SCHEMA_CHANGE_QUEUE_TIMEOUT,
+            _ => QUEUE_TIMEOUT,
+        };
+        let permit = timeout(limit, self.queues[kind as usize].clone().acquire_owned()).await;
         let permit = permit.ok().and_then(Result::ok).ok_or_else(timed_out)?;
         Ok((self.client.clone(), permit))
     }
 
-    /// Sends a request when its turn has come. From then on, dropping the future does not cancel it.
+    /// Sends a request once its queue admits it. Dropping the future does not cancel a sent request.
     pub(crate) async fn call<T, F>(
         &self,
         kind: RequestKind,

@@ -97,7 +97,8 @@ pub struct ProxyJson {
     pub address: String,
     pub version: Option<String>,
     pub sessions: Option<u64>,
-    pub pinned_sessions: Option<u64>,
+    /// The number of sessions that a switchover would close, by reason.
+    pub pinned_sessions: BTreeMap<String, u64>,
 }
 
 impl From<crate::v1::ProxyStatus> for ProxyJson {
@@ -105,7 +106,11 @@ impl From<crate::v1::ProxyStatus> for ProxyJson {
         Self {
             address: proxy.address,
             sessions: proxy.report.as_ref().map(|report| report.sessions),
-            pinned_sessions: proxy.report.as_ref().map(|report| report.pinned_sessions),
+            pinned_sessions: proxy
+                .report
+                .iter()
+                .flat_map(|report| report.pinned_sessions.clone())
+                .collect(),
             version: proxy.report.map(|report| report.version),
         }
     }

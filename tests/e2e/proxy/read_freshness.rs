@@ -89,6 +89,18 @@ async fn reads_see_acknowledged_writes_or_fail() {
     cluster.stop();
 }
 
+/// Returns the read's error. Only a standalone proxy can migrate this cluster's sessions, and reads `current` instead.
+async fn read_from_stale_replica(
+    cluster: &Cluster,
+    reader: &mut SqlClient,
+    current: &str,
+) -> Option<String> {
+    let result = reader.value("SELECT v FROM t").await;
+    let expected = cluster.entry_proxy.as_ref().map(|_| current);
+    assert_eq!(result.as_deref().ok(), expected, "{result:?}");
+    result.err().map(|error| error.to_string())
+}
+
 /// Blocks the applier of every replica with a table lock. An existing read session must then fail,
 /// and a new one must be served by the primary.
 async fn check_blocked_replicas(
@@ -110,12 +122,9 @@ async fn check_blocked_replicas(
         .await
         .expect("update failed");
     let start = Instant::now();
-    let error = reader
-        .value("SELECT v FROM t")
-        .await
-        .expect_err("a blocked replica served a stale read")
-        .to_string();
-    assert!(error.contains(messages::READ_TOO_STALE), "{error}");
+    if let Some(error) = read_from_stale_replica(cluster, reader, "-1").await {
+        assert!(error.contains(messages::READ_TOO_STALE), "{error}");
+    }
     assert!(start.elapsed() < MAX_ERROR_DELAY, "{:?}", start.elapsed());
 
     let port = cluster.node(cluster.others(primary)[0]).ports.read_only;
@@ -156,11 +165,7 @@ async fn check_isolated_node(cluster: &Cluster, node: NodeId, writer: &mut SqlCl
         .await
         .expect("failed to commit with two of three nodes");
     let start = Instant::now();
-    let error = reader
-        .value("SELECT v FROM t")
-        .await
-        .expect_err("an isolated replica served a stale read");
-    println!("read on the isolated node: {error}");
+    read_from_stale_replica(cluster, &mut reader, "-2").await;
     assert!(start.elapsed() < MAX_ERROR_DELAY, "{:?}", start.elapsed());
     cluster.links.heal();
     let resumed = eventually(TIMEOUT, async || match SqlClient::connect(port).await {

@@ -117,7 +117,7 @@ const CHANGES: [AccountChange; 14] = [
     },
     AccountChange {
         user: "moved",
-        statements: &["RENAME USER moved TO moved@'127.0.0.%'"],
+        statements: &["RENAME USER moved TO moved@'127.%'"],
         sessions_survive: false,
         restore_access: None,
         final_login: ("moved", "old"),
@@ -129,12 +129,12 @@ const CHANGES: [AccountChange; 14] = [
         restore_access: None,
         final_login: ("secured", "old"),
     },
-    // The proxy connects to mysqld from the same host, so its clients now match this more specific
+    // The proxy connects to mysqld from loopback, so its clients now match this more specific
     // account.
     AccountChange {
         user: "shadowed",
         statements: &[
-            "CREATE USER shadowed@'127.0.0.1' IDENTIFIED BY 'new' FAILED_LOGIN_ATTEMPTS 1 PASSWORD_LOCK_TIME 1",
+            "CREATE USER shadowed@'127.%' IDENTIFIED BY 'new' FAILED_LOGIN_ATTEMPTS 1 PASSWORD_LOCK_TIME 1",
         ],
         sessions_survive: false,
         restore_access: None,

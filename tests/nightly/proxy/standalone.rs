@@ -111,8 +111,8 @@ async fn status_lists_the_proxy_and_check_tests_its_nodes() {
     let proxy = cluster.spawn_proxy(&[primary]).await;
     proxy.wait_until_ready().await;
     let (_idle, mut pinned) = (proxy.connect().await, proxy.connect().await);
-    pinned.run_all(&["DO GET_LOCK('a', 0)"]).await;
-    let listed = json!([{"address": "127.0.0.1", "version": env!("CARGO_PKG_VERSION"), "sessions": 2, "pinned_sessions": 1}]);
+    pinned.run_all(&["CREATE TEMPORARY TABLE t (n INT)"]).await;
+    let listed = json!([{"address": "127.0.0.1", "version": env!("CARGO_PKG_VERSION"), "sessions": 2, "pinned_sessions": {"a temporary table": 1}}]);
     let lists = async |cluster: &Cluster, expected: &Value| {
         let command = cluster
             .run_command(primary, &["status", "--json"])

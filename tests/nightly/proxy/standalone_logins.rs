@@ -3,9 +3,14 @@
 use std::path::Path;
 use std::time::Duration;
 
+use bytes::Bytes;
 use mysql_async::prelude::Queryable;
 use mysql_async::{ChangeUserOpts, Conn, OptsBuilder};
+use quorate_mysql_wire::{CACHING_SHA2, Credential, HandshakeResponse, log_in_as_client};
+use quorate_net::{Endpoint, Net, TokioNet};
 use quorate_tests::{Signal, SqlClient, SqlError, assert_servers_equal, can_log_in, mysql};
+use quorate_types::Secret;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::standalone::start_cluster;
 use crate::runtimes::runtime;
@@ -61,12 +66,56 @@ async fn log_in_on(socket: &Path, accounts: &[(&str, &str)]) -> Result<Option<St
                 .with_pass(Some(password.to_owned()));
             client.change_user(other).await?;
         }
+        // This fails in a transaction.
+        client.query_drop("SET TRANSACTION READ ONLY").await?;
         client.query_first("SELECT CURRENT_USER()").await
     };
     attempt.await.map_err(|error| match SqlError::from(error) {
         SqlError::Server { code, .. } => code,
         other @ SqlError::Unknown(_) => panic!("{accounts:?}: {other}"),
     })
+}
+
+/// Sends `COM_CHANGE_USER` to an account with `REQUIRE SSL` directly behind an unknown command.
+async fn check_pipelined_change_of_user(socket: &Path) {
+    let login = HandshakeResponse {
+        // Protocol 4.1, secure connection and authentication plugins.
+        capabilities: 1 << 9 | 1 << 15 | 1 << 19,
+        collation: 45,
+        user: "blank".to_owned(),
+        auth: Bytes::new(),
+        database: None,
+        plugin: CACHING_SHA2.to_owned(),
+        attributes: Vec::new(),
+    };
+    let io = TokioNet
+        .connect(&Endpoint::Unix(socket.to_owned()))
+        .await
+        .expect("connect");
+    let session = log_in_as_client(io, &login, Credential::Password(Secret::default()), None);
+    let mut io = session.await.expect("log in").0.into_io().0;
+    let change = b"\x11blank_tls\0\0\0\x2d\0caching_sha2_password\0";
+    let commands = [
+        &[1, 0, 0, 0, 0x1d, change.len() as u8, 0, 0, 0],
+        &change[..],
+    ]
+    .concat();
+    io.write_all(&commands).await.expect("send the commands");
+    let mut codes = Vec::new();
+    while codes.len() < 2 {
+        let header = io.read_u32_le().await.expect("read a header");
+        let mut payload = vec![0; header as usize & 0xff_ffff];
+        io.read_exact(&mut payload).await.expect("read a packet");
+        match payload[..] {
+            [0xff, low, high, ..] => codes.push(u16::from_le_bytes([low, high])),
+            [0xfe, ..] => io
+                .write_all(&[0, 0, 0, 2])
+                .await
+                .expect("send an empty password"),
+            _ => panic!("the server has accepted the command: {payload:?}"),
+        }
+    }
+    assert_eq!(codes, [1047, 1045]);
 }
 
 #[tokio::test]
@@ -79,14 +128,14 @@ async fn socket_is_a_secure_transport_but_no_tls() {
     let mut root = cluster.node(primary).root().await;
     root.run_all(&[
         "CREATE USER other IDENTIFIED BY 'x', blank",
-        "CREATE USER tls IDENTIFIED BY 'x' REQUIRE SSL",
+        "CREATE USER tls IDENTIFIED BY 'x', blank_tls REQUIRE SSL",
         "CREATE USER certified IDENTIFIED BY 'x' REQUIRE X509",
     ])
     .await;
     for node in cluster.nodes.values() {
         node.root()
             .await
-            .run_all(&["SET GLOBAL require_secure_transport = ON"])
+            .run_all(&["SET GLOBAL require_secure_transport = ON, autocommit = 0"])
             .await;
     }
     for account in [
@@ -115,6 +164,15 @@ async fn socket_is_a_secure_transport_but_no_tls() {
         SqlClient::connect(proxy.read_write).await,
         Err(SqlError::Server { code: 3159, .. })
     ));
+
+    check_pipelined_change_of_user(&proxy.socket).await;
+    let fresh = cluster.start_proxy().await;
+    let login = OptsBuilder::default()
+        .socket(fresh.socket.to_str())
+        .user(Some("blank"))
+        .db_name(Some("app"));
+    let refusal = Conn::new(login).await.map_err(SqlError::from);
+    assert!(matches!(refusal, Err(SqlError::Server { code: 1044, .. })));
 
     let mut kept = proxy.connect_to_socket("app", "app").await.unwrap();
     let mut restricted = proxy.connect_to_socket("other", "x").await.unwrap();

@@ -1,5 +1,6 @@
 //! Formats the cluster status as text, for `quorate status` and the support bundle.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use quorate_types::NodeView;
@@ -69,11 +70,27 @@ fn append_proxy_table(status: &StatusJson, text: &mut String) {
             proxy.address.clone(),
             proxy.version.as_deref().unwrap_or("unknown").to_owned(),
             or_dash(proxy.sessions),
-            or_dash(proxy.pinned_sessions),
         ]
     });
     text.push('\n');
-    *text += &format_table(["PROXY", "VERSION", "SESSIONS", "PINNED"], rows);
+    *text += &format_table(["PROXY", "VERSION", "SESSIONS"], rows);
+    for proxy in &status.proxies {
+        append_pinned_sessions(
+            &format!("proxy {}", proxy.address),
+            &proxy.pinned_sessions,
+            text,
+        );
+    }
+}
+
+fn append_pinned_sessions(owner: &str, counts: &BTreeMap<String, u64>, text: &mut String) {
+    for (reason, count) in counts {
+        let noun = if *count == 1 { "session" } else { "sessions" };
+        let _ = writeln!(
+            text,
+            "{owner} has {count} pinned {noun} that a switchover would close: {reason}"
+        );
+    }
 }
 
 /// Returns the text that follows the description of a failover.
@@ -138,14 +155,7 @@ fn append_node_details(status: &StatusJson, text: &mut String) {
         {
             let _ = writeln!(text, "node {}: {}", node.id, warning.text);
         }
-        for (reason, count) in &node.bound_sessions {
-            let noun = if *count == 1 { "session" } else { "sessions" };
-            let _ = writeln!(
-                text,
-                "node {} has {count} pinned {noun} that a switchover would close: {reason}",
-                node.id
-            );
-        }
+        append_pinned_sessions(&format!("node {}", node.id), &node.bound_sessions, text);
         if let Some(change) = &node.table_change {
             let _ = writeln!(text, "{}", format_schema_change(change));
         }

@@ -6,7 +6,8 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use quorate_wire::v1::{ProxyReport, ProxyStatus};
 
-const VERSION_CHARS_MAX: usize = 32;
+const TEXT_CHARS_MAX: usize = 128;
+const PIN_REASONS_MAX: usize = 16;
 
 #[derive(Default)]
 pub(crate) struct ConnectedProxies(Mutex<Vec<Weak<ListedProxy>>>);
@@ -46,9 +47,18 @@ impl ConnectedProxies {
 
 impl ListedProxy {
     pub(crate) fn on_report(&self, mut report: ProxyReport) {
-        // A proxy is not trusted, and its version is printed on terminals.
-        let printable = report.version.chars().filter(char::is_ascii_graphic);
-        report.version = printable.take(VERSION_CHARS_MAX).collect();
+        // A proxy is not trusted, and its texts are printed on terminals.
+        let printable = |text: &str| -> String {
+            text.chars()
+                .filter(|c| (' '..='~').contains(c))
+                .take(TEXT_CHARS_MAX)
+                .collect()
+        };
+        report.version = printable(&report.version);
+        let reasons = report.pinned_sessions.iter().take(PIN_REASONS_MAX);
+        report.pinned_sessions = reasons
+            .map(|(reason, count)| (printable(reason), *count))
+            .collect();
         *self.report.lock() = Some(report);
     }
 }

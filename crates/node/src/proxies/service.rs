@@ -229,13 +229,20 @@ impl Proxies for ProxiesService {
         request: Request<IdentifyPasswordRequest>,
     ) -> RpcResult<IdentifyPasswordReply> {
         let host = ClientHost::Address(CallerIdentity::from_request(&request).address());
-        let IdentifyPasswordRequest { user, password } = request.get_ref();
+        let IdentifyPasswordRequest {
+            user,
+            password,
+            password_digests,
+        } = request.get_ref();
         let lookup = async {
             let account = self
                 .handlers
                 .accounts
                 .find(user, host, LookupTiming::AfterLogin);
             let (account, password) = (account.await.ok()?, Secret::new(password.clone()));
+            if without_hashes(account.clone()).password_digests != *password_digests {
+                return None;
+            }
             let permit = self.hashing.clone().acquire_owned().await;
             let hashing = tokio::task::spawn_blocking(move || {
                 let _permit = permit;

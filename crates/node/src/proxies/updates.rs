@@ -48,8 +48,11 @@ fn routing(view: &ProxyView) -> ProxyView {
         applied_index: 0,
         ..view.clone()
     };
+    // A replica gets no new sessions above the limit, and loses its sessions above twice the limit.
+    let limit = view.settings.unwrap_or_default().max_lag_transactions;
     for node in &mut view.nodes {
-        (node.lag_transactions, node.sessions) = (0, 0);
+        let is_above = |factor| u64::from(node.lag_transactions > limit.saturating_mul(factor));
+        (node.lag_transactions, node.sessions) = (is_above(1) + is_above(2), 0);
     }
     view
 }

@@ -6,6 +6,7 @@
 use std::io::{Error, ErrorKind, Result};
 use std::net::IpAddr;
 use std::pin::Pin;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -212,7 +213,8 @@ pub(crate) struct AuthRelay<'a, W, O> {
     pub(crate) is_reserved: bool,
     /// Whether no other node supplies passwords. Clients are then asked for an unknown one even without TLS.
     pub(crate) is_standalone: bool,
-    /// The exceptions to that, if the operator allows any.
+    pub(crate) needs_socket_tls: &'a AtomicBool,
+    /// The clients that are not asked for their password. `None` unless `admit_without_migration` is set.
     pub(crate) refusals: Option<&'a PasswordRefusals>,
     /// Whether another server could take the client if this one declines it.
     pub(crate) has_alternatives: bool,
@@ -346,7 +348,8 @@ impl<W: PumpHooks, O: Future<Output = ()>> AuthRelay<'_, W, O> {
         }
         if login.has_socket_tls {
             let capabilities = login.account.login.capabilities;
-            let check = socket_tls::allows_account(self.server, capabilities);
+            let check =
+                socket_tls::allows_account(self.server, capabilities, self.needs_socket_tls);
             match unless_lost(&mut self.server_lost, check).await {
                 Some(Ok(true)) => {}
                 Some(Ok(false)) => {
@@ -569,6 +572,7 @@ mod tests {
             is_reserved: false,
             is_standalone: false,
             refusals: None,
+            needs_socket_tls: &AtomicBool::new(false),
             has_alternatives: false,
             server_lost: Some(lost),
         };

@@ -4,6 +4,7 @@
 //! `REQUIRE` clause, so each login on such a connection is followed by [`allows_account`].
 
 use std::io::Result;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use quorate_net::BoxIo;
 use tokio::time::timeout;
@@ -17,7 +18,12 @@ use crate::packets::protocol::CLIENT_QUERY_ATTRIBUTES;
 pub(crate) const SECURE_TRANSPORT_REQUIRED: u16 = 3159;
 
 /// Returns whether the account of the session that has just logged in is known to accept clients without TLS.
-pub(crate) async fn allows_account(server: &mut BoxIo, capabilities: u32) -> Result<bool> {
+/// Clears `is_needed` if the server no longer requires a secure transport.
+pub(crate) async fn allows_account(
+    server: &mut BoxIo,
+    capabilities: u32,
+    is_needed: &AtomicBool,
+) -> Result<bool> {
     let mut run = async |sql: &str| {
         let command = query(sql, capabilities & CLIENT_QUERY_ATTRIBUTES != 0);
         timeout(
@@ -27,12 +33,15 @@ pub(crate) async fn allows_account(server: &mut BoxIo, capabilities: u32) -> Res
         .await?
     };
     let definition = run("SHOW CREATE USER CURRENT_USER()").await?;
-    // A proxy user has logged in with another account than the current one. The empty result also leaves
-    // `FOUND_ROWS()` as it is after a login.
-    let proxy_user = run("SELECT 1 FROM DUAL WHERE @@proxy_user IS NOT NULL LIMIT 1").await?;
-    Ok(
-        matches!((definition.as_deref(), proxy_user.as_deref()), (Ok([Some(text)]), Ok([])) if requires_nothing(text)),
-    )
+    // The usual, empty result leaves `FOUND_ROWS()` as it is after a login.
+    let turned_off =
+        run("SELECT 1 FROM DUAL WHERE @@GLOBAL.require_secure_transport = 0 LIMIT 1").await?;
+    if turned_off.is_ok_and(|row| !row.is_empty()) {
+        is_needed.store(false, Ordering::Relaxed);
+    }
+    // With `autocommit=0`, the first query has begun a transaction that locks `mysql.user`.
+    let is_clean = run("COMMIT AND NO CHAIN NO RELEASE").await?.is_ok();
+    Ok(is_clean && matches!(definition.as_deref(), Ok([Some(text)]) if requires_nothing(text)))
 }
 
 /// A name or a comment can contain the same words, so every occurrence must agree.
@@ -49,8 +58,8 @@ fn requires_nothing(definition: &[u8]) -> bool {
 pub(crate) fn refusal(sequence: u8) -> Vec<u8> {
     error_packet::access_denied(
         sequence,
-        "Access denied. Quorate: connect with TLS, because this account has a REQUIRE clause, has an expired password \
-         or is a proxy user",
+        "Access denied. Quorate: connect with TLS, because this account has a REQUIRE clause, or cannot run queries, \
+         for example with an expired password",
     )
 }
 

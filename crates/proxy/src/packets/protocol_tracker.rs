@@ -171,13 +171,15 @@ impl ProtocolTracker {
         if self.is_opaque || self.capabilities.is_none() {
             return bytes.len();
         }
-        let is_early = self.is_request_response
-            && self.client.at_boundary()
-            && self.next_sender() == NextPacketSender::Server;
-        match is_early {
+        match self.is_request_response && self.is_server_next() {
             true => 0,
             false => self.client.bytes_to_packet_end(bytes),
         }
+    }
+
+    /// Returns whether any further packet of the client would be sent ahead of a response.
+    pub(crate) fn is_server_next(&self) -> bool {
+        self.client.at_boundary() && self.next_sender() == NextPacketSender::Server
     }
 
     /// Returns whether the client may send a new command and has not started one.

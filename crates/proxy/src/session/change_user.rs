@@ -79,7 +79,11 @@ async fn allows_new_account(relay: &mut SessionRelay<'_>) -> Result<bool, Interr
         return Ok(true);
     }
     let (lost, capabilities) = (relay.server_lost(), relay.state().status.capabilities());
-    let check = socket_tls::allows_account(&mut relay.server.io, capabilities);
+    let check = socket_tls::allows_account(
+        &mut relay.server.io,
+        capabilities,
+        &relay.proxy.migration.needs_socket_tls,
+    );
     relay.client.wait_for(lost, check).await
 }
 

@@ -4,11 +4,11 @@
 use std::collections::BTreeSet;
 use std::pin::pin;
 
-use quorate_mysql_wire::Credential;
+use quorate_mysql_wire::{ConnectError, Credential};
 use quorate_types::Secret;
 use tokio::time::{Instant, sleep};
 
-use super::error::CloseReason;
+use super::error::{CloseReason, LoginFailure};
 use super::relay::SessionRelay;
 use super::relogin::Relogin;
 use super::server::{BackendSession, SESSION_ID_ATTRIBUTE};
@@ -23,7 +23,7 @@ use crate::login::authenticate::{AuthOutcome, AuthRelay, ClientAccount, PendingL
 use crate::login::read_greeting;
 use crate::packets::downgrade::downgrade_responses;
 use crate::packets::error_packet::ER_CON_COUNT_ERROR;
-use crate::packets::frames::HEADER_BYTES;
+use crate::packets::frames::{HEADER_BYTES, packet};
 use crate::packets::protocol::MIGRATION_CAPABILITIES;
 use crate::packets::response::error_code;
 use crate::pump::ForwardingStopReason;
@@ -73,6 +73,7 @@ pub(super) async fn log_in(
         session,
         is_reserved,
         is_standalone: proxy.is_standalone(),
+        needs_socket_tls: &proxy.migration.needs_socket_tls,
         refusals: frontend
             .admits_without_migration
             .then_some(&proxy.migration.password_refusals),
@@ -99,13 +100,8 @@ async fn complete(
             (account, false)
         }
         AuthOutcome::ServerLost(login) => (finish_interrupted(relay, login).await?, true),
-        AuthOutcome::NeedsSocketTls(mut login, error) => {
-            proxy.on_secure_transport_required();
-            if find_password(relay, &mut login).await?.is_none() {
-                relay.send_to_client(&login.renumber_error(error)).await?;
-                return Err(CloseReason::Silent("server"));
-            }
-            (finish_interrupted(relay, login).await?, true)
+        AuthOutcome::NeedsSocketTls(login, error) => {
+            (retry_with_socket_tls(relay, login, error).await?, true)
         }
         AuthOutcome::Declined(login, error) => (retry_declined(relay, login, error).await?, true),
         AuthOutcome::Closed(ForwardingStopReason::ServerClosed) => {
@@ -173,11 +169,56 @@ async fn finish_interrupted(
     let credential = Credential::Password(password.clone());
     let server = relogin.connect(peer, None, &credential, &state);
     relay.server = server.await?;
+    cache_password(relay, &login, &password);
+    confirm(relay, login).await
+}
+
+fn cache_password(relay: &SessionRelay<'_>, login: &PendingLogin, password: &Secret) {
     if !password.expose().is_empty() {
         let passwords = &relay.proxy.migration.passwords;
         passwords.insert(&login.account.login.user, password.expose());
     }
-    confirm(relay, login).await
+}
+
+/// Repeats a login whose password mysqld has accepted before it sent `error`. The client gets that error if the proxy
+/// cannot learn the password.
+async fn retry_with_socket_tls(
+    relay: &mut SessionRelay<'_>,
+    mut login: PendingLogin,
+    mut error: Vec<u8>,
+) -> Result<ClientAccount, CloseReason> {
+    let (proxy, port) = (relay.proxy, relay.port);
+    proxy.on_secure_transport_required();
+    if let Some(password) = find_password(relay, &mut login).await? {
+        let backend = port
+            .connect_first(proxy, None)
+            .await
+            .map_err(|_| CloseReason::ServerLost)?;
+        let (credential, state) = (
+            Credential::Password(password.clone()),
+            SessionState::default(),
+        );
+        match Relogin::new(proxy, port, &login.account)
+            .open(backend, &credential, &state)
+            .await
+        {
+            Ok(server) => {
+                relay.server = server;
+                cache_password(relay, &login, &password);
+                return confirm(relay, login).await;
+            }
+            // mysqld checks the database and the account's limits only after the transport.
+            Err(LoginFailure::Connect(ConnectError::Server(refusal))) => {
+                error = packet(0, &refusal.to_payload())
+            }
+            Err(failure) if failure.is_transient() => {
+                return finish_interrupted(relay, login).await;
+            }
+            Err(_) => {}
+        }
+    }
+    relay.send_to_client(&login.renumber_error(error)).await?;
+    Err(CloseReason::Silent("server"))
 }
 
 /// Tries other servers for a read-only session that a replica rejected for a reason unrelated to

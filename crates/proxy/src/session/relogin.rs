@@ -218,7 +218,12 @@ impl<'a> Relogin<'a> {
         }
         backend.gate = stream.into_io().0;
         if has_socket_tls
-            && !socket_tls::allows_account(&mut backend.gate, account.login.capabilities).await?
+            && !socket_tls::allows_account(
+                &mut backend.gate,
+                account.login.capabilities,
+                &proxy.migration.needs_socket_tls,
+            )
+            .await?
         {
             return Err(AccountChange::TlsRequirement.into());
         }

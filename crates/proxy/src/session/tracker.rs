@@ -266,6 +266,13 @@ impl PumpHooks for SessionTracker<'_> {
     }
 
     fn forwardable_len(&self, bytes: &[u8]) -> usize {
+        // On a socket, `COM_CHANGE_USER` must not pass unchecked behind an unknown command.
+        if self.state.sends_clear_password()
+            && self.proxy.is_standalone()
+            && self.framing.is_server_next()
+        {
+            return 0;
+        }
         self.framing.forwardable_len(bytes)
     }
 

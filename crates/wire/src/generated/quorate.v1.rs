@@ -1795,7 +1795,7 @@ pub struct HistoryEntry {
     pub write_pause_ms: ::core::option::Option<u64>,
 }
 /// A standalone proxy that is connected to a node.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ProxyStatus {
     /// The IP address from which it has connected.
     #[prost(string, tag = "1")]
@@ -1805,16 +1805,19 @@ pub struct ProxyStatus {
     pub report: ::core::option::Option<ProxyReport>,
 }
 /// The claims of a standalone proxy about itself.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ProxyReport {
     #[prost(string, tag = "1")]
     pub version: ::prost::alloc::string::String,
     /// Its open client connections.
     #[prost(uint64, tag = "2")]
     pub sessions: u64,
-    /// The sessions on its writable ports that cannot migrate.
-    #[prost(uint64, tag = "3")]
-    pub pinned_sessions: u64,
+    /// The sessions on its writable ports that cannot migrate, by reason.
+    #[prost(map = "string, uint64", tag = "3")]
+    pub pinned_sessions: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        u64,
+    >,
 }
 /// A change of a shared setting, which only the primary accepts.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -8962,7 +8965,7 @@ pub struct ProxyUpdate {
     #[prost(uint64, tag = "4")]
     pub hold_id: u64,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ProxyHoldReply {
     #[prost(uint64, tag = "1")]
     pub hold_id: u64,
@@ -9087,6 +9090,9 @@ pub struct IdentifyPasswordRequest {
     pub user: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub password: ::prost::alloc::string::String,
+    /// The digests that the account had at the login. The request fails if they have changed.
+    #[prost(string, repeated, tag = "3")]
+    pub password_digests: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct IdentifyPasswordReply {

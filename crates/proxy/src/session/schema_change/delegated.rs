@@ -1,6 +1,6 @@
 //! Has a node authorize a standalone proxy's online schema change.
 //!
-//! A node alters the table with its own account, so it cannot take a proxy's word for the client's privileges. The proxy
+//! A node alters the table with its own account, so it cannot trust a proxy to check the client's privileges. The proxy
 //! therefore sends the statement in a copy of the session to the port of the primary's node, which executes it at most once.
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -62,6 +62,12 @@ pub(super) async fn authorize(
     };
     relay.tracker.update_activity();
     match result {
+        // The session's own connection was idle, so a `KILL` has interrupted nothing.
+        Ok(Some(AlterAuthorization::Plain(_))) | Err(_)
+            if relay.tracker.identity.command.cancellation().is_some() =>
+        {
+            Ok(AlterAuthorization::Final(interruption_error().to_payload()))
+        }
         Ok(Some(authorization)) => Ok(authorization),
         Ok(None) => Err(CloseReason::WithError("primary_changed", NODE_LOST.to_owned()).into()),
         Err(error)

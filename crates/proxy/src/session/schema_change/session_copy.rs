@@ -26,8 +26,8 @@ const CONNECTION_SETTINGS: [&str; 3] = [
     "character_set_results",
     "lock_wait_timeout",
 ];
-/// The errors for an account that has reached its limit of connections.
-const ACCOUNT_LIMIT_ERRORS: [u16; 2] = [1203, 1226];
+/// The errors for a server or an account that has reached its limit of connections.
+const CONNECTION_LIMIT_ERRORS: [u16; 3] = [1040, 1203, 1226];
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SessionCopyError {
@@ -164,7 +164,7 @@ pub(super) async fn open_copy(
     let login = Box::pin(Relogin::new(proxy, &port, &account).open(backend, &credential, &blank));
     let mut copy = login.await.map_err(|failure| {
         let is_limited = matches!(&failure, LoginFailure::Connect(ConnectError::Server(error))
-            if ACCOUNT_LIMIT_ERRORS.contains(&error.code));
+            if CONNECTION_LIMIT_ERRORS.contains(&error.code));
         match failure.is_transient() && !is_limited {
             true => SessionCopyError::NodeUnavailable,
             false => SessionCopyError::Login(failure),
