@@ -81,14 +81,18 @@ fn addresses<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<Endpoint>, D::Er
 }
 
 fn nodes<'de, D: Deserializer<'de>>(input: D) -> Result<BTreeMap<NodeId, Endpoint>, D::Error> {
+    const EXPECTED: &str = "expected a line for each node, such as 1 = \"db1.example:7019\"";
     let entries = BTreeMap::<String, String>::deserialize(input)?;
-    let nodes: Option<BTreeMap<_, _>> = entries
-        .iter()
-        .map(|(id, address)| Some((NodeId(id.parse().ok()?), address.parse().ok()?)))
-        .collect();
-    nodes.filter(|nodes| !nodes.is_empty()).ok_or_else(|| {
-        D::Error::custom("expected a line for each node, such as 1 = \"db1.example:7019\"")
-    })
+    if entries.is_empty() {
+        return Err(D::Error::custom(EXPECTED));
+    }
+    let parse = |(id, address): (String, String)| {
+        let node = id.parse().ok().map(NodeId).zip(address.parse().ok());
+        node.ok_or_else(|| {
+            D::Error::custom(format!("invalid entry {id} = {address:?}: {EXPECTED}"))
+        })
+    };
+    entries.into_iter().map(parse).collect()
 }
 
 impl ProxyConfig {

@@ -44,13 +44,29 @@ pub async fn preflight(
         NodeProbes::new(),
     );
     probe(&cluster, config.nodes.clone(), &mut probes).await;
+    let failed: Vec<_> = probes
+        .iter()
+        .filter_map(|(id, (address, view))| {
+            Some((*id, format!("{address}: {}", view.as_ref().err()?)))
+        })
+        .collect();
     if let (None, Some(dir)) = (best_view(&probes), &config.dir) {
         probe(&cluster, read_members(dir), &mut probes).await;
     }
     let members = best_view(&probes).into_iter().flat_map(|view| &view.nodes);
     let members = members.filter_map(|node| Some((NodeId(node.id), node.address.parse().ok()?)));
     probe(&cluster, members.collect(), &mut probes).await;
-    let findings = find_problems(&probes);
+    let mut findings = find_problems(&probes);
+    for (id, failure) in failed {
+        if let Some((address, Ok(_))) = probes.get(&id) {
+            let problem = format!("failed to reach node {id} at its configured address {failure}");
+            findings.push(PreflightFinding::new(
+                Severity::Warning,
+                problem,
+                format!("change its line in [nodes] to {address}"),
+            ));
+        }
+    }
     let reached = probes
         .into_iter()
         .filter_map(|(id, (address, view))| view.is_ok().then_some((id, address)));

@@ -47,9 +47,11 @@ async fn session_does_not_migrate_without_a_lock_that_a_function_took() {
             holder.run_all(&[&format!("SELECT take('{id}')")]).await;
             let status = cluster.node(id).status().await;
             status.is_some_and(|status| {
-                status.node(id)["bound_sessions"]
-                    .to_string()
-                    .contains(PINNED_BY_FUNCTION)
+                let pinned = match cluster.entry_proxy {
+                    Some(_) => &status["proxies"][0]["pinned_sessions"],
+                    None => &status.node(id)["bound_sessions"],
+                };
+                pinned.to_string().contains(PINNED_BY_FUNCTION)
             })
         });
         assert!(is_pinned.await, "node {id} does not know the function");

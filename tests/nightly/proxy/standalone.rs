@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use mysql_async::prelude::Queryable;
 use mysql_async::{ChangeUserOpts, Conn, OptsBuilder};
-use quorate_tests::{Cluster, ClusterOptions, SqlClient, SqlError, eventually};
+use quorate_tests::{Cluster, ClusterOptions, ProxyProcess, SqlClient, SqlError, eventually};
 use serde_json::{Value, json};
 
 use crate::BINARY;
@@ -133,30 +133,49 @@ async fn status_lists_the_proxy_and_check_tests_its_nodes() {
             .contains("PROXY")
     );
 
+    check_config_file(&mut cluster, &proxy).await;
+    drop(proxy);
+    assert!(eventually(TIMEOUT, async || lists(&cluster, &Value::Null).await).await);
+    cluster.stop();
+}
+
+async fn check_config_file(cluster: &mut Cluster, proxy: &ProxyProcess) {
     // The exit code, the number of nodes that respond, and the worst finding.
     let check = || {
         let output = Command::new(BINARY)
             .args(["check", "--json", "--config"])
             .arg(&proxy.config_file)
             .output()
-            .unwrap();
-        let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+            .expect("run `quorate check`");
+        let report: Value = serde_json::from_slice(&output.stdout).expect("run `quorate check`");
         json!([
             output.status.code(),
-            report["reached_nodes"].as_object().unwrap().len(),
+            report["reached_nodes"]
+                .as_object()
+                .expect("run `quorate check`")
+                .len(),
             report["findings"][0]["severity"]
         ])
     };
     assert_eq!(check(), json!([0, 3, null]));
-    let replica = cluster.others(primary)[0];
+    let replica = cluster.others(cluster.wait_for_primary(TIMEOUT).await)[0];
+    let config = std::fs::read_to_string(&proxy.config_file).expect("edit the config file");
+    std::fs::write(
+        &proxy.config_file,
+        format!("{config}{replica} = '127.0.0.1:{}'", proxy.http),
+    )
+    .expect("edit the config file");
+    assert_eq!(check(), json!([0, 3, "warning"]));
     cluster.kill_node(replica).await;
     assert!(eventually(TIMEOUT, async || check() == json!([0, 2, "warning"])).await);
     let replace = |file: &std::path::Path, old, new| {
         std::fs::write(
             file,
-            std::fs::read_to_string(file).unwrap().replace(old, new),
+            std::fs::read_to_string(file)
+                .expect("edit the config file")
+                .replace(old, new),
         )
-        .unwrap()
+        .expect("edit the config file")
     };
     replace(&cluster.node(replica).config(), "\nprox", "\n# prox");
     cluster.node_mut(replica).start(false);
@@ -165,14 +184,11 @@ async fn status_lists_the_proxy_and_check_tests_its_nodes() {
     for (old, new) in [
         ("'ca.pem'", "'proxy-ca.pem'"),
         ("proxy-key", "missing"),
-        ("cert =", "crt ="),
+        ("[nodes]", "[node]"),
     ] {
         replace(&proxy.config_file, old, new);
         assert_eq!(check(), json!([1, 0, "error"]), "{new}");
     }
-    drop(proxy);
-    assert!(eventually(TIMEOUT, async || lists(&cluster, &Value::Null).await).await);
-    cluster.stop();
 }
 
 /// Returns the CPU time of a process in hundredths of a second.

@@ -129,7 +129,9 @@ impl PreflightCheckReport {
         }
         if self.can_start {
             text.push_str(match self.reached_nodes {
-                Some(_) => "no errors found; the proxy can start\n",
+                Some(_) => {
+                    "no errors found in the proxy's files and its connections to the nodes\n"
+                }
                 None => "no errors found; the node can start\n",
             });
         }
@@ -140,7 +142,7 @@ impl PreflightCheckReport {
         let is_error =
             |finding: &&PreflightCheckFinding| finding.severity == FindingSeverity::Error;
         let effect = match self.reached_nodes {
-            Some(_) => "prevent the proxy from working reliably",
+            Some(_) => "must be fixed before the proxy is used",
             None => "prevent the node from starting",
         };
         ensure!(

@@ -14,7 +14,10 @@ use super::report::PreflightCheckReport;
 pub(super) async fn check(file: &Path) -> Option<PreflightCheckReport> {
     let text = std::fs::read_to_string(file).ok()?;
     let keys: toml::Table = text.parse().unwrap_or_default();
-    if keys.contains_key("node") || !keys.contains_key("nodes") && !file.ends_with("proxy.toml") {
+    let has_proxy_key = ["nodes", "cert"].iter().any(|key| keys.contains_key(*key));
+    if keys.get("node").is_some_and(toml::Value::is_integer)
+        || !has_proxy_key && !file.ends_with("proxy.toml")
+    {
         return None;
     }
     let config = match ProxyConfig::parse(&text, file.parent()?) {
