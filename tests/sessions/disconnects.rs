@@ -1,9 +1,10 @@
 //! Decides whether a script justifies the disconnect of its session.
 //!
-//! The port names a reason whenever it closes a session. The reason must be one that
+//! The port names a reason when it closes a session, except during a read. The reason must be one that
 //! `docs/reference/proxy.md` lists, and the session must have sent a command that
 //! can cause it. Otherwise a port that closed every session at a primary change would pass the test.
 
+use crate::client::CLOSED_WITHOUT_ERROR;
 use crate::response::Response;
 use crate::script::ScriptStep;
 
@@ -25,8 +26,10 @@ enum Cause {
     ReadingResults(&'static [&'static str]),
     /// The primary changed while a command was running.
     InFlight,
+    /// Likewise, and the command is a read. It fails as on a plain server, without an error packet.
+    ReadInFlight,
 }
-use Cause::{Failed, InFlight, ReadingResults, Sending, Sent};
+use Cause::{Failed, InFlight, ReadInFlight, ReadingResults, Sending, Sent};
 
 const USER_VARIABLES: &[&str] = &["@a", "@b", "@c", "@`a`", "@p", "@id"];
 const PROGRAMS: &[&str] = &["create function", "create trigger", "create procedure"];
@@ -35,6 +38,7 @@ const ANY_COMMAND: &[&str] = &[""];
 
 /// Each reason that the port gives, as a part of its text, and the cause that the reason requires.
 const REASONS: &[(&str, Cause)] = &[
+    (CLOSED_WITHOUT_ERROR, ReadInFlight),
     ("holds a GET_LOCK() lock", Sent(&["get_lock("])),
     ("holds table locks", Sent(&["lock tables"])),
     ("has a temporary table", Sent(&["create temporary"])),
@@ -162,7 +166,7 @@ impl Disconnect<'_> {
         let mut justification = Justification::None;
         for (_, cause) in causes.filter(|(_, cause)| self.has_cause(cause)) {
             let is_due = match cause {
-                InFlight => self.has_primary_changed && self.may_be_in_flight,
+                InFlight | ReadInFlight => self.has_primary_changed && self.may_be_in_flight,
                 ReadingResults(_) => self.has_primary_changed || self.uses_split_port,
                 Sent(_) | Failed(_) | Sending(_) => self.has_primary_changed,
             };
@@ -186,6 +190,7 @@ impl Disconnect<'_> {
                 self.steps.last().is_some_and(|step| contains(step, texts))
             }
             InFlight => true,
+            ReadInFlight => self.may_be_in_flight && self.steps.last().is_some_and(may_be_read),
         }
     }
 
@@ -207,6 +212,15 @@ impl Disconnect<'_> {
         lasting
             .filter(move |(index, (step, _))| Some(*index) > last_reset || survives_reset(step))
             .map(|(_, command)| command)
+    }
+}
+
+fn may_be_read(step: &ScriptStep) -> bool {
+    match step {
+        ScriptStep::Query(text) => ["SELECT", "SHOW", "WITH", "TABLE", "EXPLAIN", "DESC"]
+            .iter()
+            .any(|word| text.to_uppercase().starts_with(word)),
+        _ => matches!(step, ScriptStep::Execute { .. }),
     }
 }
 
@@ -301,5 +315,10 @@ mod tests {
         assert_eq!(while_idle, Justification::UnplannedFailover);
         assert!(is_justified_in_flight("DELETE FROM t", LOST));
         assert!(!is_justified_in_flight("DELETE FROM t", HOLDS_LOCK));
+        assert!(is_justified_in_flight("SELECT 1", CLOSED_WITHOUT_ERROR));
+        assert!(!is_justified_in_flight(
+            "INSERT INTO t SELECT 1",
+            CLOSED_WITHOUT_ERROR
+        ));
     }
 }

@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use quorate_tests::eventually;
 use quorate_types::{NodeId, SplitMix64};
 
-use crate::client::{CLOSED_WITHOUT_ERROR, RawClient};
+use crate::client::RawClient;
 use crate::disconnects::is_justified_in_flight;
 use crate::fixtures::SESSION_ACCOUNT;
 use crate::response::Response;
@@ -106,9 +106,6 @@ pub(crate) async fn run_lock_waits(
         let may_be_retried = !["GET_LOCK", "TABLE"].iter().any(|word| wait.contains(word));
         match responses?.last() {
             Some(Response::Ok { .. } | Response::ResultSet { .. }) if may_be_retried => {}
-            // A read that is not retried fails as on a plain server, without an error packet.
-            Some(Response::ConnectionLost(reason))
-                if wait.starts_with("SELECT") && reason.starts_with(CLOSED_WITHOUT_ERROR) => {}
             Some(Response::Ok { .. } | Response::ResultSet { .. }) => violations.push(format!(
                 "`{wait}` was executed although it was waiting for the lock taken by `{lock}`, \
                  whose holder was never notified of losing it"
