@@ -9,6 +9,7 @@ use std::time::Duration;
 use quorate_mysqld::Host;
 use quorate_net::Net;
 use quorate_role::MysqldLifecycleState;
+use tokio::time::Instant;
 
 use crate::core::monitor::runner::{CheckResult, CheckRun, PeriodicCheck};
 use crate::core::server::connector::ServerAccessError;
@@ -42,6 +43,7 @@ impl<N: Net, H: Host> PeriodicCheck<N, H> for DiskProbe {
             return Ok(());
         }
         let (path, timer) = (self.path.clone(), disk.probe_syncs.clone());
+        let started_at = Instant::now();
         let write = tokio::task::spawn_blocking(move || {
             timer.start();
             let written = write_probe(&path);
@@ -50,6 +52,9 @@ impl<N: Net, H: Host> PeriodicCheck<N, H> for DiskProbe {
         });
         let written = write.await.unwrap_or_else(|error| Err(error.into()));
         set_if_changed(&disk.is_probe_full, written.as_ref().is_err_and(is_full));
+        if written.is_ok() {
+            disk.writable_at.send_replace(Some(started_at));
+        }
         let had_failed = std::mem::replace(&mut self.has_failed, written.is_err());
         if let (Err(error), false) = (&written, had_failed) {
             let dir = self.path.parent().unwrap_or(&self.path).display();

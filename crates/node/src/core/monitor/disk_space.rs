@@ -3,6 +3,7 @@
 //! Such a server would block every commit for up to a minute after space was freed. A primary then fails over like one
 //! whose disk is still full, and a replica is restarted.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_mysqld::{DiskWaits, Host, ProcessIo};
@@ -37,6 +38,25 @@ pub(super) struct DiskSpaceCheck {
     low_at: Option<Instant>,
     /// Since when a commit has been running while mysqld executed nothing beyond this set.
     stuck_commit: Option<(Instant, GtidSet)>,
+    relay_log_sleepers: RelayLogSleepers,
+}
+
+/// The replication threads that sleep in a write to the relay log, each with the time when that was first seen.
+#[derive(Default)]
+struct RelayLogSleepers(BTreeMap<u64, Instant>);
+
+impl RelayLogSleepers {
+    /// Returns those of the `sleeping` threads that were already asleep when the disk was last found writable.
+    ///
+    /// An older measurement proves nothing, and free space does not show a quota. On a disk that is still full, the
+    /// thread's successor would sleep in its first rotation of the relay log, where stopping it aborts mysqld.
+    fn wakeable(&mut self, sleeping: &[u64], writable_at: Option<Instant>) -> Vec<u64> {
+        self.0.retain(|thread, _| sleeping.contains(thread));
+        let mut is_wakeable =
+            |thread: u64| writable_at > Some(*self.0.entry(thread).or_insert_with(Instant::now));
+        let threads = sleeping.iter().copied();
+        threads.filter(|thread| is_wakeable(*thread)).collect()
+    }
 }
 
 impl<N: Net, H: Host> PeriodicCheck<N, H> for DiskSpaceCheck {
@@ -72,7 +92,9 @@ impl<N: Net, H: Host> PeriodicCheck<N, H> for DiskSpaceCheck {
         let has_space = free_bytes >= Some(RESTART_FREE_BYTES);
         let waits = match may_sleep && has_stable_datadir(&context.phase()) {
             true => {
-                let read = timeout(SERVER_RESPONSE_TIMEOUT, read_waits(&mut run, has_space)).await;
+                let writable_at = disk.writable_at.borrow().filter(|_| has_space);
+                let read = self.read_waits(&mut run, writable_at);
+                let read = timeout(SERVER_RESPONSE_TIMEOUT, read).await;
                 let timed_out =
                     ServerAccessError::Timeout("the process list", SERVER_RESPONSE_TIMEOUT);
                 read.unwrap_or(Err(timed_out))
@@ -121,21 +143,47 @@ impl DiskSpaceCheck {
             io.disk_bytes_since(before) as f64 > BUSY_BYTES_PER_S * at.elapsed().as_secs_f64()
         })
     }
+
+    /// Lists mysqld's waits, and stops the replication threads that sleep needlessly. The health monitor restarts them.
+    async fn read_waits<N: Net, H: Host>(
+        &mut self,
+        run: &mut CheckRun<'_, N, H>,
+        writable_at: Option<Instant>,
+    ) -> Result<DiskWaits, ServerAccessError> {
+        let session = run.session().await?;
+        let waits = session.disk_waits().await?;
+        let sleepers = &mut self.relay_log_sleepers;
+        for thread in sleepers.wakeable(&waits.relay_log_writers, writable_at) {
+            tracing::info!(
+                thread,
+                "the disk has space again; stopping a replication thread that waits for it"
+            );
+            session.kill_query(thread).await?;
+        }
+        Ok(waits)
+    }
 }
 
-/// Lists mysqld's waits. With `has_space`, stops the sleeping replication threads, which the health monitor then restarts.
-async fn read_waits<N: Net, H: Host>(
-    run: &mut CheckRun<'_, N, H>,
-    has_space: bool,
-) -> Result<DiskWaits, ServerAccessError> {
-    let session = run.session().await?;
-    let waits = session.disk_waits().await?;
-    for thread in waits.relay_log_writers.iter().filter(|_| has_space) {
-        tracing::info!(
-            thread,
-            "the disk has space again; stopping a replication thread that waits for it"
-        );
-        session.kill_query(*thread).await?;
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn thread_is_stopped_only_after_a_later_probe_has_succeeded() {
+        let later = async || {
+            tokio::time::advance(Duration::from_secs(1)).await;
+            Some(Instant::now())
+        };
+        let mut sleepers = RelayLogSleepers::default();
+        let before_sleep = later().await;
+        for _ in 0..2 {
+            later().await;
+            assert!(sleepers.wakeable(&[7], before_sleep).is_empty());
+        }
+        assert!(sleepers.wakeable(&[7], None).is_empty());
+        assert_eq!(sleepers.wakeable(&[7, 8], later().await), [7]);
+        // A thread that has woken up and sleeps again needs another probe.
+        assert!(sleepers.wakeable(&[], None).is_empty());
+        assert!(sleepers.wakeable(&[7], later().await).is_empty());
     }
-    Ok(waits)
 }

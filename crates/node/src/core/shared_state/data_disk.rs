@@ -18,6 +18,8 @@ pub(crate) struct DataDiskState {
     pub(crate) probe_syncs: SyncTimer,
     /// Whether the last probe found the disk full.
     pub(crate) is_probe_full: watch::Sender<bool>,
+    /// When the last successful probe began.
+    pub(crate) writable_at: watch::Sender<Option<Instant>>,
     pub(crate) usage: watch::Sender<DataDiskUsage>,
     /// By how much the binlog is too large for the free space. 0 while it must not be purged.
     pub(crate) excess_binlog_bytes: watch::Sender<u64>,
