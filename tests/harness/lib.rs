@@ -55,6 +55,7 @@ mod seed;
 mod server_uuid;
 mod small_disk;
 mod sql;
+mod stalls;
 mod standalone_proxy;
 mod standalone_server;
 mod status;

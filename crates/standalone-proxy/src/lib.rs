@@ -30,7 +30,7 @@ use prometheus_client::registry::Registry;
 use quorate_net::{ApplicationPortTls, ClusterTls, Endpoint, Listener, Net, TlsError};
 use quorate_proxy::{
     DrainStage, FrontendConfig, Proxy, ProxyDependencies, ProxyMetrics, ProxySettings, STANDALONE,
-    StreamConnector, reject_connection,
+    SharedRequests, StreamConnector, reject_connection,
 };
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -274,6 +274,7 @@ fn new_proxy(
     let table_changes = Arc::new(RemoteSchemaChanges {
         cluster: cluster.clone(),
         allows_plain_alter: settings.allows_plain_alter,
+        size_checks: SharedRequests::default(),
     });
     let (proxy, handle) = Proxy::new(ProxyDependencies {
         net: cluster.net.clone(),

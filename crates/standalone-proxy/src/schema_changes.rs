@@ -1,21 +1,26 @@
 //! The steps of an online schema change, as requests to the nodes.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use quorate_proxy::{OnlineAlterStep, OnlineAlterStepResult, OnlineSchemaChanges};
+use quorate_proxy::{OnlineAlterStep, OnlineAlterStepResult, OnlineSchemaChanges, SharedRequests};
 use quorate_schema_change::CLIENT_SETTINGS;
-use quorate_types::SchemaChangeSpec;
-use quorate_wire::v1::{AlterRequest, CheckSizeRequest};
+use quorate_types::{NodeId, SchemaChangeSpec};
+use quorate_wire::v1::{AlterRequest, CheckSizeReply, CheckSizeRequest};
 use tonic::Code;
 
 use crate::cluster::RemoteCluster;
 use crate::link::RequestKind;
 
+/// The node, and the schema, table, clauses and settings of a change.
+type SizeCheckKey = (NodeId, [String; 3], BTreeMap<String, String>);
+
 pub(crate) struct RemoteSchemaChanges {
     pub(crate) cluster: Arc<RemoteCluster>,
     pub(crate) allows_plain_alter: bool,
+    pub(crate) size_checks: SharedRequests<SizeCheckKey, Option<CheckSizeReply>>,
 }
 
 impl RemoteSchemaChanges {
@@ -28,12 +33,18 @@ impl RemoteSchemaChanges {
             settings: request.settings,
         };
         let primary = self.cluster.view.borrow().primary?;
+        let texts = [&request.schema, &request.table, &request.change].map(String::clone);
+        let key = (
+            primary,
+            texts,
+            request.settings.clone().into_iter().collect(),
+        );
         let call = self
             .cluster
             .call(primary, RequestKind::TableSize, |mut node| async move {
                 node.check_size(request).await
             });
-        let reply = call.await.ok()?;
+        let reply = self.size_checks.get(key, call.map(Result::ok)).await?;
         Some(match reply.plain_reason {
             Some(reason) => OnlineAlterStepResult::PassThrough(reason),
             None if reply.must_wait => OnlineAlterStepResult::RetryLater,

@@ -7,7 +7,7 @@ mod xa;
 use std::time::Duration;
 
 use quorate_mysqld::MysqlInstallation;
-use quorate_tests::{Cluster, ClusterOptions, SqlClient, Sysbench, eventually, mysql};
+use quorate_tests::{Cluster, ClusterOptions, EntryPoint, SqlClient, Sysbench, eventually, mysql};
 use quorate_types::NodeId;
 
 use super::raw_session::{
@@ -85,6 +85,7 @@ async fn refuses_writes_even_when_the_primary_serves_it() {
     let mysql = mysql().await;
     let options = ClusterOptions {
         mysqld_extra: vec!["--local-infile=ON".to_owned()],
+        entry: EntryPoint::for_test("read-only-port"),
         ..ClusterOptions::default()
     };
     let cluster = Cluster::start("read-only-port", BINARY, options).await;
@@ -103,7 +104,10 @@ async fn refuses_writes_even_when_the_primary_serves_it() {
         run_sql(&cluster, other, &[MAKE_UNHEALTHY]).await;
     }
     wait_until_served_by(&cluster, port, primary).await;
-    let ca = cluster.node(primary).dir.join("mysql/ca.pem");
+    let ca = match cluster.entry_proxy {
+        Some(_) => cluster.proxy_file("proxy-ca.pem"),
+        None => cluster.node(primary).dir.join("mysql/ca.pem"),
+    };
     let ca = format!("--ssl-ca={}", ca.display());
     let with_tls = ["--ssl-mode=VERIFY_CA", &ca];
     let without_tls = ["--ssl-mode=DISABLED", "--get-server-public-key"];
@@ -133,6 +137,7 @@ async fn refuses_writes_even_when_the_primary_serves_it() {
 async fn no_statement_text_writes_and_reads_match_a_direct_connection() {
     let options = ClusterOptions {
         mysqld_extra: vec!["--local-infile=ON".to_owned()],
+        entry: EntryPoint::for_test("read-only-texts"),
         ..ClusterOptions::default()
     };
     let cluster = Cluster::start("read-only-texts", BINARY, options).await;

@@ -193,22 +193,28 @@ async fn only_the_kept_password_is_tried_after_a_rotation() {
         cluster.wait_for_primary(TIMEOUT).await,
     );
     let mut root = cluster.node(primary).root().await;
-    root.run_all(&["ALTER USER app IDENTIFIED BY 'new' RETAIN CURRENT PASSWORD FAILED_LOGIN_ATTEMPTS 1 PASSWORD_LOCK_TIME 1"]).await;
-    let mut sessions = Vec::new();
-    for password in ["app", "new", "app", "new"] {
-        let mut sql = proxy.connect_to_socket("app", password).await.unwrap();
-        sql.run_all(&["DO 1"]).await;
-        sessions.push((password, sql));
+    root.run_all(&["ALTER USER app FAILED_LOGIN_ATTEMPTS 1 PASSWORD_LOCK_TIME 1"])
+        .await;
+    // In the second rotation, a password that the proxy has identified before is the discarded one.
+    for (old, new) in [("app", "new"), ("new", "newer")] {
+        let primary = cluster.wait_for_primary(TIMEOUT).await;
+        let mut root = cluster.node(primary).root().await;
+        let rotate = format!("ALTER USER app IDENTIFIED BY '{new}' RETAIN CURRENT PASSWORD");
+        root.run_all(&[&rotate]).await;
+        let mut sessions = Vec::new();
+        for password in [old, new, old, new] {
+            let mut sql = proxy.connect_to_socket("app", password).await.unwrap();
+            sql.run_all(&["DO 1"]).await;
+            sessions.push((password, sql));
+        }
+        root.run_all(&["ALTER USER app DISCARD OLD PASSWORD"]).await;
+        assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
+        cluster.switch_over(cluster.others(primary)[0]).await;
+        for (password, mut sql) in sessions {
+            assert_eq!(sql.run("DO 1").await.is_ok(), password == new);
+        }
+        let login = proxy.connect_to_socket("app", new).await;
+        assert!(login.is_ok(), "the account is locked");
     }
-    root.run_all(&["ALTER USER app DISCARD OLD PASSWORD"]).await;
-    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
-    cluster.switch_over(cluster.others(primary)[0]).await;
-    for (password, mut sql) in sessions {
-        assert_eq!(sql.run("DO 1").await.is_ok(), password == "new");
-    }
-    assert!(
-        proxy.connect_to_socket("app", "new").await.is_ok(),
-        "the account is locked"
-    );
     cluster.stop();
 }

@@ -38,13 +38,23 @@ async fn start_version(
     nodes: u64,
     policy: &str,
 ) -> (Cluster, tempfile::TempDir) {
+    start_with_settings(binary, name, nodes, &format!("alter_table = '{policy}'")).await
+}
+
+/// `settings` has lines for the `[applications]` section.
+async fn start_with_settings(
+    binary: &str,
+    name: &str,
+    nodes: u64,
+    settings: &str,
+) -> (Cluster, tempfile::TempDir) {
     let certs = tempfile::tempdir().expect("failed to create a temporary directory");
     let ports = client_port_tls_config(&certs.path().join("ports"), BINARY);
     let options = ClusterOptions {
         nodes,
         proxies: true,
         entry: EntryPoint::for_test(name),
-        config: format!("{ports}alter_table = \"{policy}\"\nplain_alter_max_ms = 0\n"),
+        config: format!("{ports}{settings}\nplain_alter_max_ms = 0\n"),
         ..ClusterOptions::default()
     };
     let cluster = Cluster::start(name, binary, options).await;

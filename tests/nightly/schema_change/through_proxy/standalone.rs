@@ -1,12 +1,11 @@
 //! A standalone proxy runs an online schema change with the client's own account and settings, and learns its result.
 
-use quorate_tests::{
-    Cluster, Release, Signal, SqlClient, SqlError, eventually, messages, released_binary,
-};
+use futures_util::future::join_all;
+use quorate_tests::{Release, Signal, SqlClient, SqlError, eventually, messages, released_binary};
 
 use super::{
-    TIMEOUT, create_large_table, indexes, restart_node, resume, start_and_pause, start_cluster,
-    start_version, start_with_policy,
+    TIMEOUT, create_large_table, indexes, restart_node, resume, spawn_statement, start_and_pause,
+    start_cluster, start_version, start_with_policy, start_with_settings,
 };
 use crate::BINARY;
 
@@ -108,6 +107,51 @@ async fn client_gets_its_result_whichever_node_is_lost() {
     cluster.stop();
 }
 
+/// The sessions that wait for a change exceed the number of unread requests that an HTTP/2 connection tolerates.
+#[tokio::test(flavor = "multi_thread")]
+async fn burst_of_changes_gets_true_results_while_the_nodes_stall() {
+    const SESSIONS: usize = 200;
+    let (cluster, _certs) = start_cluster("alter-burst").await;
+    let proxy = cluster.start_proxy().await;
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
+    let mut root = cluster.node(primary).root().await;
+    root.run_all(&["SET GLOBAL max_connections = 1000"]).await;
+    create_large_table(&mut proxy.connect().await, "t").await;
+    let mut pending = vec![start_and_pause(&cluster, proxy.connect().await, ALTER).await];
+    for _ in 1..SESSIONS {
+        pending.push(spawn_statement(proxy.connect().await, ALTER));
+    }
+    let results = cluster.with_stalls(async {
+        wait_for_waiting_sessions(&mut root, SESSIONS * 3 / 4).await;
+        resume(&cluster).await;
+        join_all(pending).await
+    });
+    let results = tokio::time::timeout(5 * TIMEOUT, results).await.unwrap();
+    for result in results.into_iter().map(|finished| finished.unwrap().1) {
+        let is_true = matches!(result, Ok(()) | Err(SqlError::Server { code: 1061, .. }));
+        assert!(is_true, "{result:?}");
+    }
+    assert_eq!(indexes(&cluster).await, "by_name");
+    assert!(!proxy.log().contains(" WARN "), "{}", proxy.log());
+    cluster.stop();
+}
+
+/// A node that ignores hosts would check the second login against another account than the first.
+#[tokio::test]
+async fn change_is_refused_if_the_nodes_ignore_hosts() {
+    let settings = "alter_table = 'online_or_plain'\nhost_restrictions = 'ignore'";
+    let (cluster, _certs) = start_with_settings(BINARY, "alter-ignore", 1, settings).await;
+    let proxy = cluster.start_proxy().await;
+    let mut sql = proxy.connect().await;
+    create_large_table(&mut sql, "t").await;
+    let result = sql.run(ALTER).await;
+    let is_refused = matches!(result, Err(SqlError::Server { code: 1105, .. }));
+    assert!(is_refused, "{result:?}");
+    // This would fail if the index existed.
+    sql.run_all(&[&format!("{ALTER}, ALGORITHM=DEFAULT")]).await;
+    cluster.stop();
+}
+
 #[tokio::test]
 async fn change_needs_the_privilege_and_can_be_killed() {
     check_privileges_and_kills(BINARY, BINARY).await;
@@ -120,20 +164,14 @@ async fn released_proxy_and_nodes_work_during_an_upgrade() {
     check_privileges_and_kills(BINARY, &old).await;
 }
 
-/// Switches over, and returns once this many connections wait for the change on the new primary.
-async fn switch_over_with_change(
-    cluster: &Cluster,
-    node: quorate_types::NodeId,
-    connections: &str,
-) {
-    cluster.switch_over(node).await;
-    let mut root = cluster.node(node).root().await;
+/// Returns once at least this many connections to the server of `root` wait for a change.
+async fn wait_for_waiting_sessions(root: &mut SqlClient, count: usize) {
     let waiting = "SELECT COUNT(*) FROM performance_schema.processlist WHERE USER = 'app' AND STATE = 'User sleep'";
-    assert!(
-        eventually(TIMEOUT, async || root.value(waiting).await.as_deref()
-            == Ok(connections))
-        .await
-    );
+    let has_all = async || {
+        let found = root.value(waiting).await;
+        found.is_ok_and(|found| found.parse().is_ok_and(|found: usize| found >= count))
+    };
+    assert!(eventually(TIMEOUT, has_all).await);
 }
 
 async fn check_privileges_and_kills(node_binary: &str, proxy_binary: &str) {
@@ -173,7 +211,9 @@ async fn check_privileges_and_kills(node_binary: &str, proxy_binary: &str) {
         };
         let pending = start_and_pause(&cluster, sql, ALTER).await;
         if let Some(node) = new_primary {
-            switch_over_with_change(&cluster, node, if has_copy { "2" } else { "1" }).await;
+            cluster.switch_over(node).await;
+            let mut root = cluster.node(node).root().await;
+            wait_for_waiting_sessions(&mut root, if has_copy { 2 } else { 1 }).await;
         }
         killer.run_all(&[&format!("{kill} {id}")]).await;
         let result = tokio::time::timeout(TIMEOUT, pending)
