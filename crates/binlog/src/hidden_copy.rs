@@ -48,7 +48,9 @@ impl EquivalentAlter {
         )
     }
 
-    fn from_comment(statement: &[u8]) -> Option<Self> {
+    /// Reads the comment of [`Self::to_comment`] at the end of `statement`.
+    #[must_use]
+    pub fn from_comment(statement: &[u8]) -> Option<Self> {
         let statement = str::from_utf8(statement).ok()?.strip_suffix(COMMENT_END)?;
         let mut fields = statement.rsplit_once(COMMENT_START)?.1.split(' ');
         Some(Self {

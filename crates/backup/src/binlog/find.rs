@@ -1,36 +1,43 @@
 //! `quorate binlog find`: searches the archive for the transactions that changed a table.
 
-use std::collections::BTreeMap;
+mod ranking;
+mod report;
+mod unsearched;
+
 use std::fs::File;
+use std::ops::RangeInclusive;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use chrono::{DateTime, TimeDelta, Utc};
 use quorate_binlog::{
-    ChangeTrackedTable, ChangedKeyScanner, ChangedRowCounts, XaOrUntrackedStatement,
+    ChangeTrackedTable, ChangedKeyScanner, ChangedRowCounts, EquivalentAlter,
+    HIDDEN_COPY_THREAD_ID, XaOrUntrackedStatement,
 };
 use quorate_client::output::json::OutputArgs;
 use quorate_client::output::progress::{ProgressMeter, ProgressTotal, ProgressUnit};
-use quorate_client::output::table::format_table;
-use quorate_client::output::time::{format_time, now};
+use quorate_client::output::time::now;
 use quorate_client::table_name::TableName;
 use quorate_types::parse_duration;
-use serde::Serialize;
 
+use self::ranking::{FoundTransaction, Ranking, RowCounts};
+use self::report::FindReport;
+use self::unsearched::{UnsearchedPeriod, UnsearchedReason};
 use crate::store::BackupStore;
 use crate::store::archive::{ArchiveCatalog, ArchiveWatermark};
 use crate::store::restore_target::RestoreTarget;
 use crate::store::scan::{BinlogTransactionRange, scan_past_corruption};
 
 const READ_BYTES: usize = 1 << 20;
-const STATEMENT_CHARS_MAX: usize = 80;
+const STATEMENT_CHARS_MAX: usize = 200;
 const XA_NOTE: &str = "XA PREPARE, which may have been rolled back";
 
 /// Find the archived transactions that changed a table, such as a DELETE by mistake.
 ///
-/// If there are more than --limit, lists statements such as DROP TABLE, and the transactions that deleted or updated the
-/// most rows. Rows that a foreign key cascade changed are not counted. Pass a GTID to `quorate restore --before`.
+/// If there are more than --limit, similar transactions become one entry with the first one's GTID, and the list keeps
+/// statements such as DROP TABLE and the entries that deleted or updated the most rows. Rows that a foreign key cascade
+/// changed are not counted. Pass a GTID to `quorate restore --before`.
 #[derive(Debug, clap::Args)]
 pub struct FindArgs {
     /// The directory that `quorate archive` writes to, or one cluster's subdirectory of it.
@@ -45,7 +52,7 @@ pub struct FindArgs {
     /// The end of the period, in the same form [default: the end of the archive].
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     until: Option<DateTime<Utc>>,
-    /// The number of transactions to list.
+    /// The number of entries to list.
     #[arg(long, value_name = "N", default_value_t = 20)]
     limit: usize,
     #[command(flatten)]
@@ -64,70 +71,10 @@ fn parse_time(text: &str) -> anyhow::Result<DateTime<Utc>> {
     }
 }
 
-#[derive(Serialize)]
-struct FoundTransaction {
-    gtid: String,
-    committed_at: DateTime<Utc>,
-    inserted: u64,
-    updated: u64,
-    deleted: u64,
-    statement: Option<String>,
-}
-
-#[derive(Serialize)]
-struct FindReport {
-    transactions: Vec<FoundTransaction>,
-    total: u64,
-    archive_complete_until: Option<DateTime<Utc>>,
-}
-
-impl FindReport {
-    fn format(&self) -> String {
-        let rows = self.transactions.iter().map(|found| {
-            let counts = [
-                (found.deleted, "deleted"),
-                (found.updated, "updated"),
-                (found.inserted, "inserted"),
-            ];
-            let changes = counts
-                .iter()
-                .filter(|(count, _)| *count > 0)
-                .map(|(count, verb)| format!("{count} {verb}"));
-            let statement = found
-                .statement
-                .iter()
-                .map(|text| text.replace(char::is_control, " "));
-            [
-                format_time(found.committed_at),
-                found.gtid.clone(),
-                changes.chain(statement).collect::<Vec<_>>().join(", "),
-            ]
-        });
-        let mut text = match self.total {
-            0 => "No transaction changed this table in the period. Its name is case-sensitive.\n"
-                .to_owned(),
-            _ => format_table(["TIME", "GTID", "CHANGE"], rows),
-        };
-        if self.total > self.transactions.len() as u64 {
-            text += &format!(
-                "These are the largest of {}. For others, use --since, --until or --limit.\n",
-                self.total
-            );
-        }
-        text.extend(
-            self.archive_complete_until
-                .map(|at| format!("The archive reaches {}.\n", format_time(at))),
-        );
-        text
+impl FindArgs {
+    fn period(&self) -> RangeInclusive<DateTime<Utc>> {
+        self.since..=self.until.unwrap_or(DateTime::<Utc>::MAX_UTC)
     }
-}
-
-/// The most destructive transactions so far, in bounded memory.
-#[derive(Default)]
-struct LargestTransactions {
-    /// The key is whether it is a statement, its deleted and updated rows, and its number in the order of the archive.
-    ranked: BTreeMap<(bool, u64, u64), FoundTransaction>,
-    total: u64,
 }
 
 pub fn find(args: &FindArgs) -> anyhow::Result<()> {
@@ -137,8 +84,11 @@ pub fn find(args: &FindArgs) -> anyhow::Result<()> {
         "{} has no archive",
         store.dir.display()
     );
-    let watermark = ArchiveWatermark::read(&store.archive);
-    let mut files = ArchiveCatalog::read_live(&store.archive)?.files;
+    let end = ArchiveWatermark::read(&store.archive).map(|mark| mark.at);
+    let (catalog, period) = (ArchiveCatalog::read_live(&store.archive)?, args.period());
+    let mut unsearched =
+        UnsearchedPeriod::outside_of(&catalog, &store.archive, &period, end.unwrap_or_else(now))?;
+    let mut files = catalog.files;
     files.retain(|file| {
         file.latest >= args.since
             && args
@@ -147,43 +97,40 @@ pub fn find(args: &FindArgs) -> anyhow::Result<()> {
     });
     let (mut progress, mut read) = (ProgressMeter::new(ProgressUnit::Bytes), 0);
     let total = ProgressTotal::Exact(files.iter().map(|file| file.bytes).sum());
-    let mut largest = LargestTransactions::default();
+    let mut ranking = Ranking::new(args.limit);
     for file in &files {
         let path = file.path(&store.archive);
-        search_file(args, &path, file.bytes, &mut largest)
+        let obstacle = search_file(args, &path, file.bytes, &mut ranking)
             .with_context(|| format!("failed to search {}", path.display()))?;
+        unsearched.extend(obstacle.and_then(|reason| {
+            UnsearchedPeriod::within(&period, file.earliest(&store.archive)..=file.latest, reason)
+        }));
         read += file.bytes;
         progress.update(read, total, |amount| format!("searched {amount}"));
     }
-    let in_order: BTreeMap<_, _> = largest
-        .ranked
-        .into_iter()
-        .map(|((.., number), found)| (number, found))
-        .collect();
-    let report = FindReport {
-        transactions: in_order.into_values().collect(),
-        total: largest.total,
-        archive_complete_until: watermark.map(|mark| mark.at),
-    };
+    let report = FindReport::new(ranking.finish(), args.since, unsearched, end);
     args.output.print(&report, FindReport::format)
 }
 
-/// Searches a file, which may still be growing beyond its `listed_bytes`.
+/// Searches a file, which may still be growing beyond its `listed_bytes`. Returns why some of it could not be read.
 fn search_file(
     args: &FindArgs,
     path: &Path,
     listed_bytes: u64,
-    largest: &mut LargestTransactions,
-) -> anyhow::Result<()> {
+    ranking: &mut Ranking,
+) -> anyhow::Result<Option<UnsearchedReason>> {
+    if !path.try_exists()? {
+        return Ok(Some(UnsearchedReason::MissingFile));
+    }
     let (file, mut spans) = (File::open(path)?, Vec::new());
-    let period = args.since..=args.until.unwrap_or(DateTime::<Utc>::MAX_UTC);
+    let period = args.period();
     let scan = scan_past_corruption(path, |span| {
         spans.extend(period.contains(&span.committed).then_some(*span))
     })?;
-    if let Some(damage) = scan
+    let damage = scan
         .damage
-        .filter(|damage| damage.start_offset < listed_bytes)
-    {
+        .filter(|damage| damage.start_offset < listed_bytes);
+    if let Some(damage) = &damage {
         eprintln!("warning: {} is corrupt {damage}", path.display());
     }
     let TableName { schema, name } = args.table.clone();
@@ -195,21 +142,10 @@ fn search_file(
     };
     for span in &spans {
         if let Some(found) = read_changes(&file, span, &table)? {
-            largest.total += 1;
-            largest.ranked.insert(
-                (
-                    found.statement.as_ref().is_some_and(|text| text != XA_NOTE),
-                    found.deleted + found.updated,
-                    largest.total,
-                ),
-                found,
-            );
-            if largest.ranked.len() > args.limit {
-                largest.ranked.pop_first();
-            }
+            ranking.add(found);
         }
     }
-    Ok(())
+    Ok(damage.map(|_| UnsearchedReason::CorruptFile))
 }
 
 fn read_changes(
@@ -228,8 +164,18 @@ fn read_changes(
         updated,
         deleted,
     } = scanner.counts();
-    let statement = match scanner.into_side_effect() {
+    let connection_id = scanner.writer_of(&table.schema);
+    let side_effect = scanner.into_side_effect();
+    let is_uncounted = matches!(
+        side_effect,
+        Some(XaOrUntrackedStatement::UntrackedStatement(_))
+    );
+    let statement = match side_effect {
         Some(XaOrUntrackedStatement::UntrackedStatement(text)) => {
+            // An online schema change ends with a `RENAME TABLE` that carries the user's statement.
+            let online = EquivalentAlter::from_comment(text.as_bytes());
+            let online = online.filter(|_| connection_id == Some(HIDDEN_COPY_THREAD_ID));
+            let text = online.map_or(text, |alter| alter.text);
             Some(text.chars().take(STATEMENT_CHARS_MAX).collect())
         }
         Some(XaOrUntrackedStatement::XaPrepare(_)) if inserted + updated + deleted > 0 => {
@@ -241,9 +187,13 @@ fn read_changes(
     Ok(has_changes.then(|| FoundTransaction {
         gtid: span.gtid.to_string(),
         committed_at: span.committed,
-        inserted,
-        updated,
-        deleted,
+        rows: RowCounts {
+            inserted,
+            updated,
+            deleted,
+        },
         statement,
+        is_uncounted,
+        connection_id,
     }))
 }
