@@ -76,6 +76,7 @@ fn status_with_last_failover() -> StatusJson {
             what: text(),
             cause: Some(text()),
             write_pause_ms: Some(1),
+            is_estimated: false,
         }),
         ..StatusJson::default()
     }
@@ -96,6 +97,7 @@ fn history_with_all_fields() -> HistoryJson {
         epoch: Some(text()),
         cause: Some(text()),
         write_pause_ms: Some(1),
+        is_estimated: false,
         at_ms: 1,
         kind,
         node: Some(1),

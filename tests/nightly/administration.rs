@@ -79,6 +79,66 @@ async fn failed_primary_learns_of_its_failover() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn history_lists_each_period_without_a_primary() {
+    const DOWNTIME: Duration = Duration::from_secs(6);
+    let mut cluster = Cluster::start("history-outages", BINARY, ClusterOptions::default()).await;
+    for (number, is_total) in [(1, false), (2, true)] {
+        let primary = cluster.wait_for_primary(TIMEOUT).await;
+        let mut victims = cluster.others(primary);
+        victims.extend(is_total.then_some(primary));
+        let started = tokio::time::Instant::now();
+        victims
+            .iter()
+            .for_each(|node| cluster.node_mut(*node).kill());
+        tokio::time::sleep(DOWNTIME).await;
+        if !is_total {
+            let history = run(&cluster, primary, &["history"]).unwrap();
+            assert_eq!(history["missing_nodes"].as_array().unwrap().len(), 2);
+            assert_eq!(events(&cluster, primary, "outage").len(), 1);
+        }
+        victims
+            .iter()
+            .for_each(|node| cluster.node_mut(*node).start(false));
+        cluster.wait_until_healthy(TIMEOUT).await;
+        let elapsed_ms = started.elapsed().as_millis() as u64;
+        let has_recorded = async || events(&cluster, primary, "outage").len() == number;
+        assert!(eventually(TIMEOUT, has_recorded).await);
+        let outages = events(&cluster, primary, "outage");
+        let last = &outages[number - 1];
+        // The lease outlasts the kill, and the saved time is up to a second old.
+        let expected_ms = DOWNTIME.as_millis() as u64 - 2000..elapsed_ms + 2000;
+        assert!(
+            expected_ms.contains(&last["write_pause_ms"].as_u64().unwrap()),
+            "{last}"
+        );
+        assert_eq!(last["is_estimated"] == true, is_total, "{last}");
+        assert_eq!(
+            last["cause"].as_str().unwrap().contains("majority"),
+            !is_total,
+            "{last}"
+        );
+        for node in cluster.others(primary) {
+            assert_eq!(events(&cluster, node, "outage"), outages);
+            let status = run(&cluster, node, &["status"]).unwrap();
+            assert_eq!(status["last_outage"]["at_ms"], last["at_ms"]);
+        }
+    }
+    // Neither a restart of one node nor a switchover is an outage.
+    let next = cluster.others(cluster.wait_for_primary(TIMEOUT).await)[0];
+    cluster.node_mut(next).kill();
+    cluster.node_mut(next).start(false);
+    cluster.wait_until_healthy(TIMEOUT).await;
+    cluster.switch_over(next).await;
+    assert!(
+        eventually(TIMEOUT, async || !events(&cluster, next, "switchover")
+            .is_empty())
+        .await
+    );
+    assert_eq!(events(&cluster, next, "outage").len(), 2);
+    cluster.stop();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restart_checks_all_files_and_moves_the_primary_once() {
     let cluster = Cluster::start("restart-command", BINARY, ClusterOptions::default()).await;
     let primary = cluster.wait_for_primary(TIMEOUT).await;

@@ -9,6 +9,7 @@
 pub(crate) mod facts;
 mod file;
 pub(crate) mod json;
+pub(crate) mod no_primary;
 pub(crate) mod outage;
 pub(crate) mod recent;
 pub(crate) mod samples;
@@ -34,7 +35,7 @@ const SAMPLES_MAX: usize = 24 * 60;
 const LIVE_SAMPLES_MAX: usize = 150;
 /// The number of events that are retained, enough for several months of a quiet cluster.
 const EVENTS_MAX: usize = 1000;
-/// The number of failovers and switchovers that other events cannot evict.
+/// The number of failovers, switchovers and outages that other events cannot evict.
 const KEPT_PRIMARY_CHANGES: usize = 100;
 /// The number of minor events, such as role changes, that major ones cannot evict early.
 const KEPT_MINOR_EVENTS: usize = 300;
@@ -84,7 +85,9 @@ impl MetricAndEventBuffers {
         let is_change = |event: &HistoryEvent| {
             matches!(
                 event.kind,
-                HistoryEventKind::Failover | HistoryEventKind::Switchover
+                HistoryEventKind::Failover
+                    | HistoryEventKind::Switchover
+                    | HistoryEventKind::Outage
             )
         };
         if self.events.len() == EVENTS_MAX {
@@ -171,16 +174,22 @@ impl MetricAndEventHistory {
         is_new
     }
 
-    pub(crate) fn last_failover(&self) -> Option<HistoryEntry> {
+    pub(crate) fn last_of_kind(&self, kind: HistoryEventKind) -> Option<HistoryEntry> {
         let state = self.state.lock();
-        let failovers = state
-            .events
-            .iter()
-            .filter(|event| event.kind == HistoryEventKind::Failover);
-        failovers
+        let events = state.events.iter().filter(|event| event.kind == kind);
+        events
             .max_by_key(|event| event.at_ms)
             .cloned()
             .map(Into::into)
+    }
+
+    /// Returns the time up to which major events may have been evicted. That starts once they fill their share.
+    pub(crate) fn dropped_until_ms(&self) -> Option<u64> {
+        let state = self.state.lock();
+        let major = || state.events.iter().filter(|event| event.kind.is_major());
+        // The older events that were kept are changes of the primary.
+        let oldest_complete = major().nth(KEPT_PRIMARY_CHANGES)?;
+        (major().count() + KEPT_MINOR_EVENTS + 1 >= EVENTS_MAX).then_some(oldest_complete.at_ms)
     }
 
     pub(crate) fn add_sample(&self, sample: ChartSample) {

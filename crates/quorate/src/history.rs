@@ -16,10 +16,10 @@ use serde::Serialize;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// List past failovers, switchovers, membership changes and warnings.
+/// List past failovers, outages, switchovers, membership changes and warnings.
 ///
-/// Each failover has its cause and its write pause. The node collects the failovers, requests and warnings that it has missed
-/// from the nodes that it can reach.
+/// Each failover and each period without a primary has its cause and its write pause. The node collects the events that
+/// it has missed from the nodes that it can reach.
 #[derive(Debug, clap::Args)]
 pub(crate) struct HistoryArgs {
     /// How far to look back, such as 12h or 90d.
@@ -37,6 +37,8 @@ pub(crate) struct HistoryArgs {
 #[derive(Serialize)]
 struct HistoryReport {
     events: Vec<HistoryEvent>,
+    missing_nodes: Vec<u64>,
+    dropped_until_ms: Option<u64>,
 }
 
 impl HistoryReport {
@@ -47,7 +49,11 @@ impl HistoryReport {
                 .as_ref()
                 .map(|by| format!(" ({by})"))
                 .unwrap_or_default();
-            let details = describe_failover(event.cause.as_deref(), event.write_pause_ms);
+            let details = describe_failover(
+                event.cause.as_deref(),
+                event.write_pause_ms,
+                event.is_estimated,
+            );
             [
                 format_time(from_unix_ms(event.at_ms)),
                 match event.kind {
@@ -57,10 +63,20 @@ impl HistoryReport {
                 format!("{}{by}{details}", event.what).replace(char::is_control, " "),
             ]
         });
-        match self.events.is_empty() {
+        let mut text = match self.events.is_empty() {
             true => "No events in this period.\n".to_owned(),
             false => format_table(["TIME", "KIND", "EVENT"], rows),
+        };
+        for node in &self.missing_nodes {
+            text +=
+                &format!("The list may be incomplete, because node {node} could not be asked.\n");
         }
+        if let Some(until) = self.dropped_until_ms.map(from_unix_ms).map(format_time) {
+            text += &format!(
+                "The list is incomplete before {until}, because old events were dropped.\n"
+            );
+        }
+        text
     }
 }
 
@@ -79,6 +95,12 @@ pub(crate) async fn run(args: &HistoryArgs) -> anyhow::Result<()> {
     let events = events
         .filter(|event| event.at_ms >= since_ms && (args.all || event.kind.is_major()))
         .collect();
-    args.output
-        .print(&HistoryReport { events }, HistoryReport::format)
+    let report = HistoryReport {
+        events,
+        missing_nodes: reply.missing_nodes,
+        dropped_until_ms: reply
+            .dropped_until_ms
+            .filter(|until_ms| *until_ms > since_ms),
+    };
+    args.output.print(&report, HistoryReport::format)
 }

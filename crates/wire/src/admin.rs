@@ -72,6 +72,7 @@ pub fn status_reply(node: NodeId, view: &ClusterView) -> v1::StatusReply {
     });
     v1::StatusReply {
         last_failover: None,
+        last_outage: None,
         proxies: Vec::new(),
         node: node.0,
         cluster_id: view.cluster.map(|id| id.0),

@@ -50,6 +50,9 @@ pub struct StatusJson {
     /// The last failover that the responding node knows of.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_failover: Option<FailoverJson>,
+    /// The last period without a primary that the responding node knows of, apart from a quick change of the primary.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_outage: Option<FailoverJson>,
     /// The standalone proxies that are connected to the responding node. Omitted if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub proxies: Vec<ProxyJson>,
@@ -275,7 +278,7 @@ pub struct WarningJson {
     pub text: String,
 }
 
-/// A failover. Its cause and its write pause are known only if the new primary has measured them.
+/// A failover or an outage. Its cause and its write pause are known only if the new primary has measured them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailoverJson {
     pub at_ms: u64,
@@ -284,6 +287,8 @@ pub struct FailoverJson {
     pub cause: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub write_pause_ms: Option<u64>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_estimated: bool,
 }
 
 impl From<crate::v1::HistoryEntry> for FailoverJson {
@@ -293,6 +298,7 @@ impl From<crate::v1::HistoryEntry> for FailoverJson {
             what: entry.what,
             cause: entry.cause,
             write_pause_ms: entry.write_pause_ms,
+            is_estimated: entry.is_estimated,
         }
     }
 }
@@ -477,6 +483,7 @@ impl StatusJson {
             nodes: view.nodes.iter().map(node).collect(),
             recent: Vec::new(),
             last_failover: None,
+            last_outage: None,
             proxies: Vec::new(),
             ports: BTreeMap::new(),
             node: None,

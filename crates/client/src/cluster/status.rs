@@ -21,6 +21,7 @@ pub async fn fetch(address: &NodeAddressArgs) -> anyhow::Result<StatusJson> {
         })
         .await?;
         let (responder_id, last_failover) = (reply.node, reply.last_failover.clone());
+        let last_outage = reply.last_outage.clone();
         let proxies = reply.proxies.iter().cloned().map(Into::into).collect();
         let view = quorate_wire::cluster_view(reply).with_context(|| {
             format!("failed to decode the status response from {}", address.addr)
@@ -28,6 +29,7 @@ pub async fn fetch(address: &NodeAddressArgs) -> anyhow::Result<StatusJson> {
         let mut status = StatusJson::from_view(&view);
         status.proxies = proxies;
         status.last_failover = last_failover.map(Into::into);
+        status.last_outage = last_outage.map(Into::into);
         status.node = view.cluster.map(|_| responder_id);
         // The oldest release reports no versions, not even its own.
         let responder = status.nodes.iter_mut().find(|node| node.id == responder_id);

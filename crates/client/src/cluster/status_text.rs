@@ -44,11 +44,19 @@ pub fn render_status(status: &StatusJson) -> String {
     text.push('\n');
     text += &format_node_table(status);
     append_node_details(status, &mut text);
-    if let Some(last) = &status.last_failover {
-        let details = describe_failover(last.cause.as_deref(), last.write_pause_ms);
+    for (kind, last) in [
+        ("failover", &status.last_failover),
+        ("outage", &status.last_outage),
+    ] {
+        let Some(last) = last else { continue };
+        let details = describe_failover(
+            last.cause.as_deref(),
+            last.write_pause_ms,
+            last.is_estimated,
+        );
         let _ = writeln!(
             text,
-            "last failover at {}: {}{details}",
+            "last {kind} at {}: {}{details}",
             format_time(from_unix_ms(last.at_ms)),
             last.what
         );
@@ -94,8 +102,18 @@ fn append_pinned_sessions(owner: &str, counts: &BTreeMap<String, u64>, text: &mu
 }
 
 /// Returns the text that follows the description of a failover.
-pub fn describe_failover(cause: Option<&str>, write_pause_ms: Option<u64>) -> String {
-    let pause = write_pause_ms.map(|ms| format!("; writes paused for {:.1} s", ms as f64 / 1000.0));
+pub fn describe_failover(
+    cause: Option<&str>,
+    write_pause_ms: Option<u64>,
+    is_estimated: bool,
+) -> String {
+    let note = if is_estimated {
+        " (start and duration are estimated)"
+    } else {
+        ""
+    };
+    let pause =
+        write_pause_ms.map(|ms| format!("; writes paused for {:.1} s{note}", ms as f64 / 1000.0));
     pause
         .into_iter()
         .chain(cause.map(|cause| format!("; cause: {cause}")))

@@ -43,6 +43,7 @@ use crate::core::server::ServerHandle;
 use crate::core::server::errant::LocalErrantGtidHandler;
 use crate::feature_state::FeatureState;
 use crate::follow::FollowHandler;
+use crate::history::json::HistoryEventKind;
 use crate::interruptions::NodeInterruptions;
 use crate::password_cache::LocalAccountLookup;
 use crate::rpc::{
@@ -140,7 +141,9 @@ impl Admin for AdminService {
         let view = self.context.cluster_view();
         let mut reply = quorate_wire::status_reply(self.context.node(), &view);
         reply.proxies = FeatureState::of(&self.context).proxies.list().collect();
-        reply.last_failover = self.context.recent.history().last_failover();
+        let history = self.context.recent.history();
+        reply.last_failover = history.last_of_kind(HistoryEventKind::Failover);
+        reply.last_outage = history.last_of_kind(HistoryEventKind::Outage);
         Ok(Response::new(reply))
     }
 

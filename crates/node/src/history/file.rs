@@ -74,6 +74,7 @@ mod tests {
             epoch: None,
             cause: None,
             write_pause_ms: None,
+            is_estimated: false,
             at_ms,
             kind: HistoryEventKind::Note,
             node: Some(2),

@@ -74,12 +74,15 @@ pub struct HistoryEvent {
     /// The new primary's epoch, which identifies a failover or a switchover on all nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub epoch: Option<String>,
-    /// Why a failover happened.
+    /// Why a failover or an outage happened.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,
-    /// How long a failover stopped the writes.
+    /// How long a failover or an outage stopped the writes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub write_pause_ms: Option<u64>,
+    /// Whether the time and the pause are estimates, because no running node saw the outage begin.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_estimated: bool,
 }
 
 impl HistoryEvent {
@@ -101,6 +104,7 @@ impl HistoryEvent {
             epoch: None,
             cause: None,
             write_pause_ms: None,
+            is_estimated: false,
         }
     }
 
@@ -116,6 +120,7 @@ impl HistoryEvent {
             epoch,
             cause,
             write_pause_ms,
+            is_estimated,
         } = entry;
         let kind = serde_json::from_value(kind.into()).ok()?;
         Some(Self {
@@ -123,6 +128,7 @@ impl HistoryEvent {
             epoch,
             cause,
             write_pause_ms,
+            is_estimated,
             ..Self::new(at_ms, kind, node.map(NodeId), what)
         })
     }
@@ -139,6 +145,7 @@ impl From<HistoryEvent> for HistoryEntry {
             epoch: event.epoch,
             cause: event.cause,
             write_pause_ms: event.write_pause_ms,
+            is_estimated: event.is_estimated,
         }
     }
 }
@@ -167,6 +174,8 @@ pub enum HistoryEventKind {
     Note,
     /// A node raised or cleared a warning.
     Warning,
+    /// The cluster had no primary from the event's time on.
+    Outage,
 }
 
 impl HistoryEventKind {

@@ -29,7 +29,17 @@ pub(crate) struct OutageTracker {
     replaced: Option<(ObservedPrimary, Instant)>,
 }
 
-fn find_problem(id: NodeId, node: &NodeView) -> Option<String> {
+/// Returns the primary if it serves clients.
+pub(super) fn serving_primary(view: &ClusterView) -> Option<NodeId> {
+    let serves = |id: &NodeId| {
+        view.nodes
+            .get(id)
+            .is_some_and(|node| node.role == Role::Primary)
+    };
+    view.primary.filter(serves)
+}
+
+pub(super) fn find_problem(id: NodeId, node: &NodeView) -> Option<String> {
     let problem = match node.role {
         Role::Down => "crashed, froze or was cut off",
         Role::Fenced => "lost contact with a majority",
@@ -52,11 +62,7 @@ impl OutageTracker {
         heard_at: impl Fn(NodeId) -> Option<Instant>,
         now: Instant,
     ) {
-        let serving = view.primary.filter(|id| {
-            view.nodes
-                .get(id)
-                .is_some_and(|node| node.role == Role::Primary)
-        });
+        let serving = serving_primary(view);
         let accepted = view.accepted.count();
         if let Some(node) = serving.filter(|id| {
             self.current

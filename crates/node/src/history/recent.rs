@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use crate::clock::Clock;
 use crate::history::json::{HistoryEvent, HistoryEventKind};
+use crate::history::no_primary::NoPrimaryPeriods;
 use crate::history::{MetricAndEventHistory, push_bounded};
 
 /// The number of recent events in the status. The history retains more.
@@ -29,6 +30,7 @@ const SWITCHOVER_EPOCHS_MAX: usize = 64;
 pub(crate) struct EventRecorder {
     events: Mutex<VecDeque<RecentEvent>>,
     history: MetricAndEventHistory,
+    pub(crate) no_primary: NoPrimaryPeriods,
     /// The last epochs whose primaries announced a planned switchover.
     switchover_epochs: Mutex<VecDeque<Epoch>>,
     /// The last admin requests that this node executed.
@@ -41,6 +43,7 @@ impl EventRecorder {
     pub(crate) fn new(node: NodeId, clock: Clock, file: Option<PathBuf>) -> Self {
         let recorder = Self {
             events: Mutex::default(),
+            no_primary: NoPrimaryPeriods::open(file.as_deref()),
             history: MetricAndEventHistory::open(file),
             switchover_epochs: Mutex::default(),
             admin_requests: Mutex::default(),

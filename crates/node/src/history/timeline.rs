@@ -8,6 +8,7 @@ use quorate_types::{ClusterView, Epoch, Members, NodeId, NodeView, Role, Standin
 use tokio::time::Instant;
 
 use crate::history::json::{HistoryEvent, HistoryEventKind};
+use crate::history::outage::serving_primary;
 
 /// How long a state must last to become an event. This hides the steps of a switchover, and peers
 /// that have not reported yet after a start.
@@ -153,12 +154,7 @@ impl EventTimeline {
         switchover_epochs: &[Epoch],
         now: Instant,
     ) -> Option<TimedEvent> {
-        let serves = |id: &NodeId| {
-            view.nodes
-                .get(id)
-                .is_some_and(|node| node.role == Role::Primary)
-        };
-        if let Some((to, epoch)) = view.primary.filter(serves).zip(view.epoch)
+        if let Some((to, epoch)) = serving_primary(view).zip(view.epoch)
             && let Some((from, last_epoch)) = self.primary.replace((to, epoch))
             && from != to
         {

@@ -79,6 +79,8 @@ impl ClusterViewBuilder {
         let control = context.shared.control();
         tasks.spawn(builder.clone().run(control));
         tasks.spawn(history::persist(context.recent.clone()));
+        let recent = context.recent.clone();
+        tasks.spawn(async move { recent.no_primary.persist().await });
         tasks.spawn(shared_history::collect_after_events(context.clone()));
         tasks.spawn(facts::persist(context.facts.clone()));
         builder
@@ -225,6 +227,14 @@ impl ClusterViewBuilder {
             |node| context.raft.last_heartbeat(node),
             now,
         );
+        let silence =
+            |node| Some(now.saturating_duration_since(context.raft.last_heartbeat(node)?));
+        if recent
+            .no_primary
+            .observe(context.node(), view, silence, wall_ms)
+        {
+            FeatureState::of(context).history_changed.notify_one();
+        }
         for (mut event, since) in events.into_iter().chain(warnings) {
             FeatureState::of(context).history_changed.notify_one();
             if event.kind == HistoryEventKind::Failover {
@@ -421,12 +431,15 @@ impl StatusSource for ClusterViewBuilder {
         status.node = Some(self.context.node().0);
         let proxies = FeatureState::of(&self.context).proxies.list();
         status.proxies = proxies.map(Into::into).collect();
-        status.last_failover = self
-            .context
-            .recent
-            .history()
-            .last_failover()
-            .map(Into::into);
+        let last = |kind| {
+            self.context
+                .recent
+                .history()
+                .last_of_kind(kind)
+                .map(Into::into)
+        };
+        status.last_failover = last(HistoryEventKind::Failover);
+        status.last_outage = last(HistoryEventKind::Outage);
         let ports = self
             .context
             .config

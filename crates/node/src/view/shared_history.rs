@@ -1,10 +1,11 @@
 //! Collects the major events that this node has missed from its peers, such as the failover after its own crash.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_types::Role;
+use quorate_types::{NodeId, Role};
 use quorate_wire::v1::{HistoryReply, HistoryRequest};
 use tokio::time::{sleep, timeout};
 
@@ -21,27 +22,40 @@ pub(super) async fn collect_after_events(context: Arc<NodeContext>) {
     loop {
         FeatureState::of(&context).history_changed.notified().await;
         sleep(COLLECTION_DELAY).await;
-        collect(&context).await;
+        let replies = collect(&context).await;
+        let observed = replies
+            .into_values()
+            .filter_map(|reply| reply.last_seen_outage);
+        let observed: Vec<_> = observed.filter_map(HistoryEvent::from_entry).collect();
+        for outage in context
+            .recent
+            .no_primary
+            .take_ended(context.node(), &observed)
+        {
+            context.recent.history().add_event(outage);
+        }
     }
 }
 
-async fn collect(context: &NodeContext) {
+/// Adds the events of the reachable peers to the history, and returns the rest of their replies.
+async fn collect(context: &NodeContext) -> BTreeMap<NodeId, HistoryReply> {
     let view = context.cluster_view();
     let peers = view
         .nodes
         .iter()
         .filter(|(id, node)| **id != context.node() && node.role != Role::Down);
     let clients: Vec<_> = peers
-        .filter_map(|(id, _)| context.clients.admin(*id))
+        .filter_map(|(id, _)| Some((*id, context.clients.admin(*id)?)))
         .collect();
-    let requests = clients.into_iter().map(|mut client| async move {
+    let requests = clients.into_iter().map(|(id, mut client)| async move {
         let reply = timeout(REQUEST_TIMEOUT, client.history(HistoryRequest::default())).await;
-        Some(reply.ok()?.ok()?.into_inner())
+        Some((id, reply.ok()?.ok()?.into_inner()))
     });
-    let replies = join_all(requests).await.into_iter().flatten();
+    let mut replies: BTreeMap<_, _> = join_all(requests).await.into_iter().flatten().collect();
+    replies.retain(|_, reply| reply.cluster_id == context.cluster.0);
     let entries = replies
-        .filter(|reply| reply.cluster_id == context.cluster.0)
-        .flat_map(|reply| reply.events);
+        .values_mut()
+        .flat_map(|reply| reply.events.drain(..));
     let since_ms = context.clock.wall_ms().saturating_sub(AGE_MAX_MS);
     for event in entries
         .filter(|entry| entry.at_ms >= since_ms)
@@ -49,26 +63,38 @@ async fn collect(context: &NodeContext) {
     {
         context.recent.history().add_unique_event(event);
     }
+    replies
 }
 
 pub(crate) async fn reply(context: &NodeContext, request: HistoryRequest) -> HistoryReply {
+    let (recent, own) = (&context.recent, context.node());
+    let (mut missing_nodes, mut ongoing) = (Vec::new(), None);
     if request.asks_peers {
-        collect(context).await;
+        let (replies, view) = (collect(context).await, context.cluster_view());
+        let missing = view
+            .nodes
+            .keys()
+            .filter(|id| **id != own && !replies.contains_key(id));
+        missing_nodes = missing.map(|id| id.0).collect();
+        ongoing = recent.no_primary.ongoing(own, context.clock.wall_ms());
     }
     // Other events have no identity by which a peer could recognize those that it has.
     let is_shared = |event: &HistoryEvent| {
         event.epoch.is_some()
             || matches!(
                 event.kind,
-                HistoryEventKind::Order | HistoryEventKind::Warning
+                HistoryEventKind::Order | HistoryEventKind::Warning | HistoryEventKind::Outage
             )
     };
-    let events = context.recent.history().json(0).events.into_iter();
+    let events = recent.history().json(0).events.into_iter().chain(ongoing);
     HistoryReply {
         cluster_id: context.cluster.0,
         events: events
             .filter(|event| request.asks_peers || is_shared(event))
             .map(Into::into)
             .collect(),
+        last_seen_outage: recent.no_primary.latest().map(Into::into),
+        missing_nodes,
+        dropped_until_ms: recent.history().dropped_until_ms(),
     }
 }

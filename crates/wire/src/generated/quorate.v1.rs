@@ -1773,6 +1773,15 @@ pub struct HistoryReply {
     /// Oldest first.
     #[prost(message, repeated, tag = "2")]
     pub events: ::prost::alloc::vec::Vec<HistoryEntry>,
+    /// The latest period in which this node saw no primary. The primary that ends it corrects its own observation with it.
+    #[prost(message, optional, tag = "3")]
+    pub last_seen_outage: ::core::option::Option<HistoryEntry>,
+    /// With `asks_peers`, the nodes whose events could not be collected.
+    #[prost(uint64, repeated, tag = "4")]
+    pub missing_nodes: ::prost::alloc::vec::Vec<u64>,
+    /// Set if major events up to this time may have been dropped to make room.
+    #[prost(uint64, optional, tag = "5")]
+    pub dropped_until_ms: ::core::option::Option<u64>,
 }
 /// The fields mean the same as those of an event in `/api/history`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1793,6 +1802,8 @@ pub struct HistoryEntry {
     pub cause: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(uint64, optional, tag = "8")]
     pub write_pause_ms: ::core::option::Option<u64>,
+    #[prost(bool, tag = "9")]
+    pub is_estimated: bool,
 }
 /// A standalone proxy that is connected to a node.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1934,6 +1945,8 @@ pub struct StatusReply {
     /// The standalone proxies that are connected to the responding node.
     #[prost(message, repeated, tag = "71")]
     pub proxies: ::prost::alloc::vec::Vec<ProxyStatus>,
+    #[prost(message, optional, tag = "72")]
+    pub last_outage: ::core::option::Option<HistoryEntry>,
 }
 /// A node whose outdated binary keeps the cluster from using the listed features.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
