@@ -1,9 +1,10 @@
-//! A server whose GTIDs are reset through its socket executes no transaction twice.
+//! A server whose GTIDs are reset through its socket, or lost by InnoDB, executes no transaction twice.
 
 use std::time::Duration;
 
 use quorate_tests::{
     Cluster, ClusterOptions, RowWriter, Signal, assert_rows_survived, assert_servers_equal,
+    eventually,
 };
 use quorate_types::NodeId;
 
@@ -16,6 +17,7 @@ const REASON: &str = "GTIDs were reset";
 async fn start(name: &str, nodes: u64) -> Cluster {
     let options = ClusterOptions {
         nodes,
+        mysqld_extra: vec!["--innodb-lock-wait-timeout=3".to_owned()],
         ..ClusterOptions::default()
     };
     let cluster = Cluster::start(name, BINARY, options).await;
@@ -98,5 +100,51 @@ async fn sole_server_returns_by_a_forced_recovery() {
         .run_command(node, &["recover", "--force-server", "1", "--yes"])
         .await;
     forced.expect("failed to force the recovery");
+    finish(cluster, writer).await;
+}
+
+/// InnoDB gives up writing a batch of GTIDs after a lock wait timeout.
+#[tokio::test(flavor = "multi_thread")]
+async fn sole_server_with_unwritten_gtids_returns_by_a_forced_recovery() {
+    let (mut cluster, node) = (start("unwritten-gtids", 1).await, NodeId(1));
+    let mut reader = cluster.node(node).root().await;
+    reader
+        .run_all(&[
+            "SET SESSION TRANSACTION ISOLATION LEVEL SERIALIZABLE",
+            "BEGIN",
+            "SELECT * FROM mysql.gtid_executed",
+        ])
+        .await;
+    let writer = RowWriter::start_throttled(cluster.read_write_ports(), 2);
+    let mut root = cluster.node(node).root().await;
+    let timeouts =
+        "SELECT COUNT >= 2 FROM information_schema.INNODB_METRICS WHERE NAME = 'lock_timeouts'";
+    assert!(
+        eventually(TIMEOUT, async || root.value(timeouts).await.as_deref()
+            == Ok("1"))
+        .await
+    );
+    reader.run_all(&["ROLLBACK"]).await;
+    let stored = "SELECT COUNT(*) FROM mysql.gtid_executed a, mysql.gtid_executed b WHERE b.interval_start > a.interval_end + 1";
+    assert!(
+        eventually(TIMEOUT, async || root
+            .value(stored)
+            .await
+            .is_ok_and(|count| count != "0"))
+        .await
+    );
+    cluster.shut_down_nodes().await;
+    cluster.node_mut(node).start(false);
+    let message = cluster
+        .wait_for_role(node, "cloning", "recover --force-server", TIMEOUT)
+        .await;
+    assert!(
+        message.contains(REASON) && message.contains("mysql.gtid_executed"),
+        "{message}"
+    );
+    let forced = cluster
+        .run_command(node, &["recover", "--force-server", "1", "--yes"])
+        .await;
+    println!("{}", forced.expect("failed to force the recovery"));
     finish(cluster, writer).await;
 }

@@ -183,7 +183,10 @@ pub(crate) enum MustCloneReason {
     PossiblyReusedGtids(GtidSet),
     #[error("the server is missing transactions {0} but has later ones")]
     Gap(GtidSet),
-    #[error("the server's GTIDs were reset, so it would execute transactions twice")]
+    #[error(
+        "the server has lost GTIDs, so it would execute transactions twice: either its GTIDs were reset, or InnoDB \
+         failed to write them to mysql.gtid_executed"
+    )]
     LostGtids,
     #[error("the server is too far behind to catch up from the log: {0}")]
     Purged(LogReadError),
