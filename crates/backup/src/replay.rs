@@ -81,6 +81,7 @@ pub(crate) async fn restore(
         server_version: installation.version.to_string(),
         mysqld: mysqld.map(std::path::absolute).transpose()?,
         options: fixed.chain(keyring.mysqld_option.clone()).collect(),
+        system_time_zone: None,
     };
     let (installation, keyring) = keyring.apply(installation, &plan.backup.manifest).await?;
     let plan = run_interruptible(move |cancelled| verify_files(plan, cancelled)).await??;
@@ -97,6 +98,7 @@ pub(crate) async fn restore(
     server.stop_any().await?;
     let data = result?;
     start.options.extend(data.mysqld_options.clone());
+    start.system_time_zone.clone_from(&data.system_time_zone);
     start.save(&work.datadir())?;
     Ok(CompletedRestore {
         work_dir: work,

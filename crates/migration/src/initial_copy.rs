@@ -22,17 +22,19 @@ pub(crate) mod definitions;
 mod dictionary;
 mod error;
 mod grants;
-mod json;
+pub(crate) mod json;
 pub(crate) mod objects;
 mod partial_copy;
 mod rows;
 mod server_settings;
 mod snapshot;
-mod sql_text;
+pub(crate) mod sql_text;
 mod stored_programs;
 pub(crate) mod table;
 mod table_statement;
 mod trial;
+pub(crate) mod write_zone;
+pub(crate) mod zone_dependence;
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -54,6 +56,8 @@ pub use crate::initial_copy::partial_copy::PARTIAL_COPY_SCHEMA;
 use crate::initial_copy::partial_copy::PartialCopy;
 pub use crate::initial_copy::rows::CopyProgress;
 use crate::initial_copy::snapshot::SourceSnapshot;
+use crate::initial_copy::write_zone::WriteZone;
+use crate::initial_copy::zone_dependence::{CheckedRows, ZoneDependence};
 
 /// The interval between keepalive queries on idle sessions. Cloud firewalls drop connections that
 /// are idle for a few minutes.
@@ -72,6 +76,10 @@ pub struct InitialCopyOptions {
     pub threads: usize,
     /// The accounts to exclude from the copy, as `user` or `user@host`.
     pub skip_accounts: Vec<String>,
+    /// The time zone in which rows are written, if it is not the target's.
+    pub time_zone: Option<String>,
+    /// Whether stored columns and index entries that the source computed in other zones may change.
+    pub recompute: bool,
 }
 
 /// The result of a completed initial copy.
@@ -157,6 +165,14 @@ impl InitialCopyOptions {
         };
         let definitions = &snapshot.definitions;
 
+        let mut zone =
+            WriteZone::resolve(&mut source, &mut target, self.time_zone.as_deref()).await?;
+        zone.may_recompute = self.recompute;
+        // A source without row-based logging would log the temporary tables of this check.
+        if findings.problems.is_empty() {
+            check_zone(&mut source, definitions, &zone, findings).await?;
+        }
+
         set_phase("creating tables and accounts");
         let wanted = definitions.of_kinds(SchemaObjectKind::is_schema_or_table);
         let kept = partial.drop_outdated(&mut target, &wanted).await?;
@@ -178,8 +194,10 @@ impl InitialCopyOptions {
 
         set_phase("copying rows");
         let tables = chunks::sized_tables(&mut source, definitions).await?;
-        let copying = chunks::copy_all_rows(tables, &kept, readers, writers, progress);
-        notes.extend(keep_alive_during(&mut source, &mut target, copying).await?);
+        let copying = chunks::copy_all_rows(tables, &kept, readers, writers, &zone, progress);
+        let mut row_notes = keep_alive_during(&mut source, &mut target, copying).await?;
+        row_notes.retain(|note| !notes.contains(note));
+        notes.extend(row_notes);
         snapshot::check_tables_unchanged(&mut source, definitions, &snapshot.table_ids).await?;
         source.close().await;
 
@@ -196,6 +214,29 @@ impl InitialCopyOptions {
         target.close().await;
         Ok(Some(snapshot.executed))
     }
+}
+
+/// Adds a problem for each table whose first rows were written in another time zone than `zone`. All rows are
+/// checked during the copy.
+async fn check_zone(
+    source: &mut CopyConnection,
+    definitions: &SchemaObjectDefinitions,
+    zone: &WriteZone,
+    findings: &mut PreflightFindings,
+) -> Result<(), InitialCopyError> {
+    for table in definitions.of_kinds(|kind| kind == SchemaObjectKind::Table) {
+        let dependence = (&table.name, &ZoneDependence::parse(&table.statement));
+        match zone.verify(source, dependence, CheckedRows::Sample).await {
+            Err(error @ InitialCopyError::Server { .. }) => {
+                return Err(error.for_object(&table.name));
+            }
+            Err(error) => findings.problems.push(format!(
+                "Rows would change, because {error}. If they used several zones, pass --recompute."
+            )),
+            Ok(note) => findings.notes.extend(note),
+        }
+    }
+    Ok(())
 }
 
 /// Awaits `work`, and keeps the two otherwise idle sessions from being disconnected meanwhile.

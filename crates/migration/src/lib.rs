@@ -6,8 +6,10 @@
 pub mod follow;
 mod initial_copy;
 pub mod restore_rows;
+mod restored_indexes;
 
 pub use initial_copy::{
     CopyProgress, InitialCopyError, InitialCopyOptions, InitialCopyReport, PARTIAL_COPY_SCHEMA,
     SessionFactory, SnapshotAttemptError,
 };
+pub use restored_indexes::zone_dependent_indexes;

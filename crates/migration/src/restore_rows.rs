@@ -5,24 +5,27 @@
 
 mod batch;
 mod columns;
+mod pass;
+mod stored_column;
 
 use anyhow::ensure;
-use quorate_client::output::progress::{ProgressMeter, ProgressTotal, ProgressUnit};
 use quorate_client::table_name::TableName;
-use quorate_sql::quote;
+use quorate_sql::{quote, quote_name};
 use serde::Serialize;
 
 use self::batch::BatchWriter;
 use self::columns::RestoredColumns;
+use self::pass::RowPasses;
+use self::stored_column::contains_name;
 use crate::SessionFactory;
 use crate::initial_copy::connection::CopyConnection;
 use crate::initial_copy::definitions::{
     SchemaObjectDefinition, SchemaObjectKind, SchemaObjectName,
 };
+use crate::initial_copy::json::parsers_agree;
 use crate::initial_copy::objects::create_table;
+use crate::initial_copy::write_zone::{UTC, WriteZone};
 
-const BATCH_ROWS: usize = 200;
-const BATCH_BYTES: usize = 256 << 10;
 const ER_BAD_DB: u16 = 1049;
 const ER_NO_SUCH_TABLE: u16 = 1146;
 
@@ -32,7 +35,7 @@ pub struct RestoreRowsOptions {
     /// The table, which needs a primary key. It is created if it was dropped.
     #[arg(long, value_name = "DATABASE.TABLE")]
     pub table: TableName,
-    /// Use only the restored rows that match this SQL condition. TIMESTAMP values are in UTC.
+    /// Use only the restored rows that match this SQL condition. TIMESTAMP values are in UTC, or in --time-zone.
     #[arg(long = "where", value_name = "CONDITION")]
     condition: Option<String>,
     /// Undo an UPDATE: instead of inserting missing rows, give these columns of existing rows their restored values.
@@ -52,9 +55,25 @@ pub struct RestoreRowsOptions {
     /// Do not check foreign keys, for rows that reference each other.
     #[arg(long, conflicts_with = "revert")]
     skip_foreign_key_checks: bool,
+    /// The time zone of the application's sessions, such as +09:00, in which rows are written [default: the cluster's].
+    #[arg(long, value_name = "ZONE", allow_hyphen_values = true)]
+    time_zone: Option<String>,
     /// Write the rows. Without this, they are only counted.
     #[arg(long)]
     pub yes: bool,
+}
+
+impl RestoreRowsOptions {
+    /// Returns whether missing rows are inserted, instead of columns being reverted.
+    #[must_use]
+    pub fn inserts(&self) -> bool {
+        self.revert.is_empty()
+    }
+
+    /// Returns the time zone of `--where` and `--only-if`.
+    fn condition_zone(&self) -> &str {
+        self.time_zone.as_deref().unwrap_or(UTC)
+    }
 }
 
 /// The result of `quorate restore-rows`.
@@ -73,107 +92,64 @@ pub struct RestoreRowsReport {
 
 pub async fn restore_rows(
     options: &RestoreRowsOptions,
-    restored: &SessionFactory,
-    live: &SessionFactory,
+    open_restored: &SessionFactory,
+    open_live: &SessionFactory,
 ) -> anyhow::Result<RestoreRowsReport> {
-    let mut restored = CopyConnection::open(restored, "restored").await?;
-    let mut live = CopyConnection::open(live, "live").await?;
-    // Without gap locks, the application's inserts never wait.
-    let checks = !options.skip_foreign_key_checks;
-    live.set(&format!(
-        "transaction_isolation='READ-COMMITTED', foreign_key_checks={checks}"
-    ))
-    .await?;
+    let mut restored = CopyConnection::open(open_restored, "restored").await?;
+    let mut live = CopyConnection::open(open_live, "live").await?;
     let TableName { schema, name } = options.table.clone();
-    let table = SchemaObjectName {
-        kind: SchemaObjectKind::Table,
-        schema,
-        name,
-    };
-    let columns = RestoredColumns::read(&mut restored, &table, options).await?;
+    let select_schema = format!("USE {}", quote_name(&schema));
+    restored.run("select the database", select_schema).await?;
+    let kind = SchemaObjectKind::Table;
+    let table = SchemaObjectName { kind, schema, name };
+    let same_parser = parsers_agree(&mut restored, &mut live).await?;
+    let mut columns = RestoredColumns::read(&mut restored, &table, options, same_parser).await?;
     let exists = object_exists(&mut live, &table).await?;
     ensure!(
-        exists || options.revert.is_empty(),
+        exists || options.inserts(),
         "the cluster has no {table}; omit --revert to create it"
     );
     if exists {
         columns
-            .ensure_unchanged(&mut live, options.revert.is_empty())
+            .match_live_table(&mut live, options.inserts())
             .await?;
     }
-    let report = RestoreRowsReport {
-        warnings: warnings(&mut restored, &mut live, options, exists).await?,
-        ..RestoreRowsReport::default()
-    };
-    for warning in &report.warnings {
-        eprintln!("warning: {warning}");
-    }
-    if !exists && options.yes {
-        create(&mut restored, &mut live, table).await?;
-    }
+    let zone = WriteZone::resolve(&mut restored, &mut live, options.time_zone.as_deref()).await?;
+    let mut warnings = warnings(&mut restored, &mut live, options, exists).await?;
+    print_warnings(&warnings);
+    live.close().await;
 
-    copy_rows(
-        restored,
-        BatchWriter {
-            live,
-            columns,
+    let mut passes = RowPasses {
+        reader: restored,
+        checker: CopyConnection::open(open_restored, "restored").await?,
+        writer: BatchWriter {
+            open: open_live,
+            columns: &columns,
             options,
+            zone: &zone,
+            live: None,
         },
-        exists,
-        report,
-    )
-    .await
+    };
+    let mut report = RestoreRowsReport::default();
+    if !options.yes || !columns.layout.zone_dependence.is_empty() {
+        report = passes.check(exists).await?;
+        print_warnings(&report.warnings);
+        warnings.append(&mut report.warnings);
+    }
+    if options.yes {
+        if !exists {
+            create(&mut passes.checker, open_live, options, table).await?;
+        }
+        report = passes.write().await?;
+    }
+    passes.writer.close().await;
+    Ok(RestoreRowsReport { warnings, ..report })
 }
 
-/// `exists` is whether the live table existed at the start.
-async fn copy_rows(
-    mut restored: CopyConnection,
-    mut writer: BatchWriter<'_>,
-    exists: bool,
-    mut report: RestoreRowsReport,
-) -> anyhow::Result<RestoreRowsReport> {
-    let (action, options) = ("read the rows", writer.options);
-    let condition = options.condition.as_deref().unwrap_or("TRUE");
-    restored
-        .begin_rows(
-            action,
-            &format!(
-                "{} WHERE ({condition}\n)",
-                writer.columns.layout.select_on_source(false)
-            ),
-        )
-        .await?;
-    let mut progress = ProgressMeter::new(ProgressUnit::Rows);
-    let (mut batch, mut bytes, mut is_last) = (Vec::new(), 0, false);
-    while !is_last {
-        let row = restored.next_row(action).await?;
-        is_last = row.is_none();
-        bytes += row
-            .iter()
-            .flat_map(|row| &row.0)
-            .flatten()
-            .map(|value| value.len())
-            .sum::<usize>();
-        batch.extend(row);
-        if is_last || batch.len() == BATCH_ROWS || bytes >= BATCH_BYTES {
-            report.restored_rows += batch.len() as u64;
-            match exists || options.yes {
-                true => writer.apply(&batch, &mut report).await.map_err(|error| {
-                    match report.written_rows {
-                        0 => error,
-                        rows => error.context(format!("stopped after writing {rows} rows")),
-                    }
-                })?,
-                false => report.affected_rows = report.restored_rows,
-            }
-            (batch, bytes) = (Vec::new(), 0);
-            progress.update(report.restored_rows, ProgressTotal::Unknown, |amount| {
-                format!("compared {amount}")
-            });
-        }
+fn print_warnings(warnings: &[String]) {
+    for warning in warnings {
+        eprintln!("warning: {warning}");
     }
-    writer.live.close().await;
-    Ok(report)
 }
 
 async fn object_exists(conn: &mut CopyConnection, name: &SchemaObjectName) -> anyhow::Result<bool> {
@@ -189,7 +165,8 @@ async fn object_exists(conn: &mut CopyConnection, name: &SchemaObjectName) -> an
 /// Creates a dropped table, and its database if that was dropped too.
 async fn create(
     restored: &mut CopyConnection,
-    live: &mut CopyConnection,
+    open_live: &SessionFactory,
+    options: &RestoreRowsOptions,
     table: SchemaObjectName,
 ) -> anyhow::Result<()> {
     let schema = SchemaObjectName {
@@ -197,20 +174,19 @@ async fn create(
         schema: table.schema.clone(),
         name: String::new(),
     };
+    let mut live = CopyConnection::open(open_live, "live").await?;
     // A foreign key needs a lock on its parent, and that table's readers would queue behind the wait.
-    live.set("lock_wait_timeout=1").await?;
+    let checks = !options.skip_foreign_key_checks;
+    live.set(&format!("lock_wait_timeout=1, foreign_key_checks={checks}"))
+        .await?;
     for name in [schema, table] {
-        if !object_exists(live, &name).await? {
-            create_table(
-                live,
-                &SchemaObjectDefinition::read(restored, name, String::new()).await?,
-                false,
-            )
-            .await?;
+        if !object_exists(&mut live, &name).await? {
+            let definition = SchemaObjectDefinition::read(restored, name, String::new()).await?;
+            create_table(&mut live, &definition, false).await?;
         }
     }
-    live.set("lock_wait_timeout=DEFAULT").await?;
-    Ok(live.reset().await?)
+    live.close().await;
+    Ok(())
 }
 
 /// Describes the effects of the mistake and of its repair beyond this table's rows.
@@ -249,24 +225,20 @@ async fn warnings(
             .iter()
             .map(|trigger| format!("trigger {trigger} {effect}")),
     );
-    if !options.revert.is_empty() {
+    if !options.inserts() {
         let sql = format!(
             "SELECT COLUMN_NAME FROM information_schema.COLUMNS \
              WHERE TABLE_SCHEMA = {schema} AND TABLE_NAME = {name} AND EXTRA LIKE '%on update%'"
         );
         for column in live.query_names("list the columns", &sql).await? {
-            if !options
-                .revert
-                .iter()
-                .any(|name| name.trim().eq_ignore_ascii_case(&column))
-            {
+            if !contains_name(&options.revert, &column) {
                 warnings.push(format!(
                     "column {column} gets the current time, unless you add it to --revert"
                 ));
             }
         }
     }
-    if options.revert.is_empty() && exists {
+    if options.inserts() && exists {
         let sql = format!(
             "SELECT DISTINCT CONSTRAINT_SCHEMA, TABLE_NAME, DELETE_RULE FROM information_schema.REFERENTIAL_CONSTRAINTS \
              WHERE UNIQUE_CONSTRAINT_SCHEMA = {schema} AND REFERENCED_TABLE_NAME = {name} AND DELETE_RULE IN ('CASCADE', 'SET NULL')"

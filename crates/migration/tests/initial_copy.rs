@@ -95,6 +95,8 @@ impl ServerPair {
             target: session_opener(&self.to, "root", ""),
             threads: 3,
             skip_accounts: vec!["skipped@%".to_owned()],
+            time_zone: None,
+            recompute: false,
         }
     }
 
@@ -408,11 +410,11 @@ async fn one_report_lists_settings_and_rejected_objects() {
 #[tokio::test]
 async fn failed_copy_resumes_and_keeps_only_unchanged_chunks() {
     // The tables are copied from the largest to the smallest, so `wide` fails last. Its rows are
-    // too large for the target only as SQL text. `big` has two chunks, of 100,001 and 999 rows.
+    // too large for the target only as SQL text. `big` has two chunks, of 100,000 and 1,000 rows within one tenant.
     let statements = "CREATE SCHEMA app;\nUSE app;\nSET cte_max_recursion_depth=200000;\n\
-        CREATE TABLE big (id INT AUTO_INCREMENT PRIMARY KEY, u INT UNIQUE);\n\
+        CREATE TABLE big (id INT AUTO_INCREMENT, u INT UNIQUE, tenant CHAR(2), KEY (id), PRIMARY KEY (tenant, id));\n\
         INSERT INTO big WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 101000) \
-        SELECT i, i FROM n;\nCREATE TABLE wide (b BLOB);\nINSERT INTO wide VALUES (REPEAT(X'27', 60000));\n\
+        SELECT i, i, 'é' FROM n;\nCREATE TABLE wide (b BLOB);\nINSERT INTO wide VALUES (REPEAT(X'27', 60000));\n\
         CREATE TABLE altered (a INT);\nCREATE TABLE dropped (a INT);\nCREATE VIEW v AS SELECT 1 AS a;\n\
         CREATE USER temporary;\nANALYZE TABLE big, wide";
     let mut pair = ServerPair::start(statements).await;
@@ -421,6 +423,8 @@ async fn failed_copy_resumes_and_keeps_only_unchanged_chunks() {
         target: session_opener(&pair.to, "root", ""),
         threads: 1,
         skip_accounts: Vec::new(),
+        time_zone: None,
+        recompute: false,
     };
     run(&mut pair.target, "SET GLOBAL max_allowed_packet=102400").await;
     let progress = watch::Sender::new(CopyProgress::default());
@@ -439,7 +443,7 @@ async fn failed_copy_resumes_and_keeps_only_unchanged_chunks() {
     let resumed = options(&pair).run(&progress).await;
     resumed.expect("resume the copy");
     let totals = progress.borrow().clone();
-    assert_eq!((totals.reused_rows, totals.rows), (100_001, 998 + 1));
+    assert_eq!((totals.reused_rows, totals.rows), (100_000, 999 + 1));
     pair.assert_same_rows().await;
     for query in [
         "SHOW SCHEMAS",
@@ -553,4 +557,72 @@ async fn concurrent_ddl_and_prepared_transaction_fail_the_copy() {
     run(&mut other, "XA COMMIT 'x'").await;
     pair.copy("root", "").await.expect("resume the copy");
     pair.assert_same_rows().await;
+}
+
+/// Rows from both sides of midnight and from both occurrences of a repeated hour, written in a zone with daylight
+/// saving time. One table has a document for which a pattern over its whole text would exceed `regexp_time_limit`.
+const ZONED_SQL: &str = "INSERT INTO mysql.time_zone VALUES (1, 'N');\nINSERT INTO mysql.time_zone_name VALUES ('Test/Shift', 1);\n\
+    INSERT INTO mysql.time_zone_transition_type VALUES (1, 0, 7200, 1, 'S'), (1, 1, 3600, 0, 'W');\n\
+    INSERT INTO mysql.time_zone_transition VALUES (1, 1, 0), (1, 1792890000, 1);\n\
+    SET time_zone='Test/Shift', sql_mode='', cte_max_recursion_depth=50000;\nCREATE SCHEMA app;\nUSE app;\n\
+    CREATE TABLE indexed (ts TIMESTAMP(3) PRIMARY KEY, n FLOAT(5,2), KEY n (n, (DATE(ts))));\n\
+    INSERT INTO indexed (ts) VALUES ('2026-05-01 23:30:00.5+00:00'), ('2026-10-25 00:30:00+00:00'), \
+    ('2026-10-25 01:30:00+00:00'), (0);\n\
+    CREATE TABLE computed (seconds INT, day DATE AS (FROM_UNIXTIME(seconds)) STORED);\n\
+    INSERT INTO computed (seconds) SELECT UNIX_TIMESTAMP(ts) FROM indexed;\n\
+    CREATE TABLE documents (doc JSON);\n\
+    INSERT INTO documents WITH RECURSIVE n (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 40000) \
+    SELECT JSON_ARRAY(1.50, JSON_ARRAYAGG(1000000 + i), JSON_ARRAYAGG(RAND(1))) FROM n";
+
+#[tokio::test]
+async fn rows_are_written_in_the_zone_that_reproduces_them() {
+    let mut pair = ServerPair::start(ZONED_SQL).await;
+    run(&mut pair.target, "SET GLOBAL time_zone='+00:00'").await;
+    let Err(InitialCopyError::Refused(problems)) = pair.copy("root", "").await else {
+        panic!("the copy must be refused");
+    };
+    let expected = ["column `day`", "index `n`"];
+    assert_eq!(problems.len(), expected.len(), "{problems:#?}");
+    for (problem, expected) in problems.iter().zip(expected) {
+        assert!(problem.contains(expected), "{expected}: {problem}");
+    }
+
+    let options = InitialCopyOptions {
+        time_zone: Some("Test/Shift".to_owned()),
+        ..pair.options("root", "")
+    };
+    let progress = watch::Sender::new(CopyProgress::default());
+    let copied = options.run(&progress).await.expect("copy the server");
+    assert!(copied.notes.is_empty(), "{:?}", copied.notes);
+    pair.assert_same_rows().await;
+    for sql in [
+        "SET time_zone='Test/Shift', sql_mode=''",
+        "SELECT doc FROM app.documents",
+        "SELECT ts FROM app.indexed FORCE INDEX (n) WHERE n IS NULL AND DATE(ts) = '2026-05-02'",
+        "UPDATE app.indexed SET n = 1",
+        "CHECK TABLE app.indexed",
+    ] {
+        pair.assert_same_result(sql).await;
+    }
+
+    // A row from another zone, after the sample and in a table without a dependent index.
+    let mixed = "SET cte_max_recursion_depth=50000;\nINSERT INTO app.computed (seconds) WITH RECURSIVE n (i) AS \
+        (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 10000) SELECT i FROM n;\n\
+        SET time_zone='-12:00';\nINSERT INTO app.computed (seconds) VALUES (1)";
+    run_all(&mut pair.source, mixed).await;
+    run_all(&mut pair.target, "SET sql_log_bin=0;\nDROP SCHEMA app").await;
+    for recompute in [false, true] {
+        let options = InitialCopyOptions {
+            time_zone: Some("Test/Shift".to_owned()),
+            recompute,
+            ..pair.options("root", "")
+        };
+        match options.run(&progress).await {
+            Ok(copied) => assert!(recompute && copied.notes.concat().contains("computed")),
+            Err(InitialCopyError::Object { source, .. }) if !recompute => {
+                assert!(matches!(*source, InitialCopyError::OtherTimeZone { .. }));
+            }
+            Err(error) => panic!("{error:?}"),
+        }
+    }
 }

@@ -19,3 +19,4 @@ pub(crate) mod process;
 
 /// The config file of a node that was installed from a package.
 pub(crate) const NODE_CONFIG: &str = "/etc/quorate/node.toml";
+pub(crate) mod sessions;

@@ -1,7 +1,6 @@
 //! `quorate restore-rows`: copies rows from the result of a restore to the running cluster.
 
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use anyhow::Context;
 use quorate_backup::with_restored_server;
@@ -9,15 +8,14 @@ use quorate_client::cluster::address::NodeAddressArgs;
 use quorate_client::files::password::read_password_file;
 use quorate_client::output::interrupt::unless_interrupted;
 use quorate_client::output::json::OutputArgs;
-use quorate_migration::SessionFactory;
 use quorate_migration::restore_rows::{RestoreRowsOptions, RestoreRowsReport, restore_rows};
 use quorate_mysql_wire::{ClientTls, ConnectOptions};
-use quorate_mysqld::AdminSession;
-use quorate_net::{Endpoint, TokioNet, source_tls_config};
+use quorate_net::{Endpoint, source_tls_config};
 use quorate_types::SourceLogin;
 
 use crate::machine::client_options::{ca_file, read_write_address};
 use crate::machine::password_prompt::read_password;
+use crate::machine::sessions::{restored_sessions, sessions};
 
 /// Copy deleted or overwritten rows from restored data back into the cluster.
 ///
@@ -61,13 +59,7 @@ pub(crate) async fn run(args: &RestoreRowsArgs) -> anyhow::Result<()> {
     };
     let live = sessions(address, login);
     let copy = with_restored_server(&args.restored, async |socket| {
-        let restored = sessions(
-            socket,
-            ConnectOptions {
-                user: "root".to_owned(),
-                ..ConnectOptions::default()
-            },
-        );
+        let restored = restored_sessions(socket);
         unless_interrupted(
             "interrupted; the command can be repeated",
             restore_rows(&args.options, &restored, &live),
@@ -96,15 +88,8 @@ fn tls(node: &NodeAddressArgs, address: &Endpoint) -> anyhow::Result<ClientTls> 
     })
 }
 
-fn sessions(address: Endpoint, login: ConnectOptions) -> SessionFactory {
-    Arc::new(move || {
-        let (address, login) = (address.clone(), login.clone());
-        Box::pin(async move { AdminSession::open(&TokioNet, &address, &login).await })
-    })
-}
-
 fn describe(report: &RestoreRowsReport, options: &RestoreRowsOptions) -> String {
-    let state = if options.revert.is_empty() {
+    let state = if options.inserts() {
         "missing from"
     } else {
         "to revert in"
@@ -113,7 +98,7 @@ fn describe(report: &RestoreRowsReport, options: &RestoreRowsOptions) -> String 
         "Rows {state} {}: {} of {}.\n",
         options.table, report.affected_rows, report.restored_rows
     );
-    let reason = match options.revert.is_empty() {
+    let reason = match options.inserts() {
         true => "their key exists with other values (updated since, or a reused key)",
         false => "they are missing, or do not match --only-if",
     };

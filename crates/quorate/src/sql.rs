@@ -9,11 +9,14 @@ use quorate_backup::with_restored_server;
 use quorate_client::cluster::address::NodeAddressArgs;
 use quorate_client::cluster::credentials::load_node_config;
 use quorate_client::cluster::discovery::ClusterDiscoverySources;
+use quorate_migration::{SessionFactory, zone_dependent_indexes};
 use quorate_net::Endpoint;
+use quorate_sql::quote;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::machine::client_options::{cluster_options, merge, path_option};
 use crate::machine::mysql_client::client_command;
+use crate::machine::sessions::restored_sessions;
 
 /// Open a MySQL shell to the cluster, or as root to the local server.
 ///
@@ -33,9 +36,17 @@ pub(crate) struct SqlArgs {
     /// With --local: the node's config file [default: that of this machine's only node].
     #[arg(long, value_name = "FILE", conflicts_with = "addr", requires = "local")]
     config: Option<PathBuf>,
-    /// Query the result of `quorate restore`, on a temporary read-only server whose time zone is UTC.
+    /// Query the result of `quorate restore`, on a temporary read-only server whose time zone is UTC or --time-zone.
     #[arg(long, value_name = "DATADIR", conflicts_with_all = ["addr", "certs", "local"])]
     restored: Option<PathBuf>,
+    /// With --restored: the time zone of the application's sessions, such as +09:00 or SYSTEM.
+    #[arg(
+        long,
+        value_name = "ZONE",
+        requires = "restored",
+        allow_hyphen_values = true
+    )]
+    time_zone: Option<String>,
     /// Options for the `mysql` client, after `--`: -u USER -p DATABASE
     #[arg(last = true, value_name = "OPTIONS")]
     client: Vec<OsString>,
@@ -43,7 +54,7 @@ pub(crate) struct SqlArgs {
 
 pub(crate) async fn run(args: &SqlArgs) -> anyhow::Result<()> {
     if let Some(datadir) = &args.restored {
-        return Box::pin(query_restored(datadir, &args.client)).await;
+        return Box::pin(query_restored(datadir, args)).await;
     }
     let connection = match &args.node {
         Some(node) => cluster_options(node)?,
@@ -54,20 +65,46 @@ pub(crate) async fn run(args: &SqlArgs) -> anyhow::Result<()> {
         .context("failed to run the mysql client")
 }
 
-async fn query_restored(datadir: &Path, options: &[OsString]) -> anyhow::Result<()> {
+async fn query_restored(datadir: &Path, args: &SqlArgs) -> anyhow::Result<()> {
     let mut client = tokio::process::Command::from(client_command("mysql").await?);
-    with_restored_server(datadir, async |socket| {
-let Endpoint::Unix(socket) = socket else { bail!("the server has no socket") };
-// Ctrl-C is meant for the client, which cancels its statement.
-let mut terminate = signal(SignalKind::terminate())?;
-let status = tokio::select! {
-    biased;
-    _ = terminate.recv() => bail!("interrupted"),
-    status = client.args(merge(&socket_options(&socket), options)).kill_on_drop(true).status() => status,
-};
-ensure!(status.context("failed to run the mysql client")?.success(), "the mysql client has failed");
-Ok(())
-}).await
+    let query = async |socket: Endpoint| {
+        prepare_time_zone(
+            &restored_sessions(socket.clone()),
+            args.time_zone.as_deref(),
+        )
+        .await?;
+        let Endpoint::Unix(socket) = socket else {
+            bail!("the server has no socket")
+        };
+        client.args(merge(&socket_options(&socket), &args.client));
+        // Ctrl-C is meant for the client, which cancels its statement.
+        let mut terminate = signal(SignalKind::terminate())?;
+        let status = tokio::select! {
+            biased;
+            _ = terminate.recv() => bail!("interrupted"),
+            status = client.kill_on_drop(true).status() => status,
+        };
+        let status = status.context("failed to run the mysql client")?;
+        ensure!(status.success(), "the mysql client has failed");
+        Ok(())
+    };
+    with_restored_server(datadir, query).await
+}
+
+/// Gives the server on restored data the requested zone, or warns of the indexes for which UTC may be wrong.
+async fn prepare_time_zone(open: &SessionFactory, zone: Option<&str>) -> anyhow::Result<()> {
+    if let Some(zone) = zone {
+        let sql = format!("SET GLOBAL time_zone = {}", quote(zone));
+        open().await?.run("set the time zone", &sql).await?;
+        return Ok(());
+    }
+    for index in zone_dependent_indexes(open).await? {
+        eprintln!(
+            "warning: index {index} depends on the time zone, so queries can miss rows; pass --time-zone with \
+             the application's zone"
+        );
+    }
+    Ok(())
 }
 
 fn local_options(file: Option<&Path>) -> anyhow::Result<Vec<OsString>> {

@@ -1,19 +1,14 @@
 //! Undoes several kinds of mistakes, and compares the tables with their checksums from before.
 
-use std::path::Path;
-use std::process::Command;
-use std::time::Duration;
+mod fixture;
+mod ordinary_mistakes;
+mod time_zones;
 
-use quorate_tests::{Archiver, Cluster, ClusterOptions, eventually};
-use serde_json::Value;
+use quorate_tests::ClusterOptions;
 
-use crate::BINARY;
+use self::fixture::UndoFixture;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
-const SETUP: [&str; 13] = [
-    "CREATE USER clerk IDENTIFIED BY 'secret'",
-    "GRANT SELECT, INSERT, UPDATE, CREATE ON app.* TO clerk",
-    "USE app",
+const SETUP: [&str; 10] = [
     "CREATE TABLE rental (id INT AUTO_INCREMENT, shop VARCHAR(9) CHARSET latin1, kind ENUM('b', 'a'), rented DATETIME, \
      f FLOAT, bytes BLOB, doc JSON, place POINT, bits BIT(9), twice INT AS (bits * 2) STORED, \
      changed TIMESTAMP(3) DEFAULT '2020-01-01' ON UPDATE NOW(3), PRIMARY KEY (id, shop, kind))",
@@ -39,102 +34,32 @@ const MISTAKES: [&str; 6] = [
 ];
 const CHECKSUMS: &str = "CHECKSUM TABLE rental, item, dropped";
 
-/// Runs a command in `dir`, and returns its JSON, or null if it fails.
-fn run(dir: &Path, args: &str) -> Value {
-    let output = Command::new(BINARY)
-        .current_dir(dir)
-        .args(args.split(' '))
-        .arg("--json")
-        .output()
-        .expect("run quorate");
-    println!("{args}: {}", String::from_utf8_lossy(&output.stderr));
-    serde_json::from_slice(&output.stdout).unwrap_or_default()
-}
-
-async fn restore_before_the_delete(dir: &Path) {
-    let find = |table| {
-        run(
-            dir,
-            &format!("binlog find --from store --table app.{table}"),
-        )
-    };
-    assert!(
-        eventually(TIMEOUT, async || find("dropped")
-            .to_string()
-            .contains("DROP TABLE"))
-        .await
-    );
-    let found = find("rental");
-    let delete = found["transactions"]
-        .as_array()
-        .and_then(|all| all.last())
-        .expect("no transaction");
-    assert_eq!(delete["deleted"], 450);
-    let gtid = delete["gtid"].as_str().expect("no GTID");
-    assert!(
-        run(
-            dir,
-            &format!("restore --from store --before {gtid} --out before")
-        )
-        .is_object()
-    );
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn rows_return_with_their_exact_values() {
-    let (temp, password) = (
-        tempfile::tempdir().unwrap(),
-        tempfile::NamedTempFile::new().unwrap(),
-    );
-    std::fs::write(&password, "secret").unwrap();
-    let dir = temp.path();
-    let cluster = Cluster::start("restore-rows", BINARY, ClusterOptions::default()).await;
-    let node = cluster.node(cluster.wait_for_primary(TIMEOUT).await);
-    let archiver = Archiver::start(BINARY, &cluster, &dir.join("store"));
-    let address = format!("--addr 127.0.0.1:{}", node.ports.grpc);
-    assert!(run(dir, &format!("backup create store {address}")).is_object());
-    let mut sql = node.root().await;
+    let (undo, mut sql) = UndoFixture::start("restore-rows", ClusterOptions::default()).await;
     sql.run_all(&SETUP).await;
     let before = sql.rows(CHECKSUMS).await.unwrap();
     sql.run_all(&MISTAKES).await;
-    restore_before_the_delete(dir).await;
-    archiver.stop();
-
-    let login = format!(
-        "{address} --write 127.0.0.1:{} --user clerk --password-file {}",
-        node.ports.read_write,
-        password.path().display()
-    );
-    let restore_rows = |args| {
-        run(
-            dir,
-            &format!("restore-rows before {login} --table app.{args}"),
-        )
-    };
-    assert!(
-        restore_rows("rental")["warnings"]
-            .to_string()
-            .contains("dated")
-    );
+    undo.restore_before_mistake_in("rental").await;
+    let dropped = undo.find("dropped").await.to_string();
+    assert!(dropped.contains("DROP TABLE"), "{dropped}");
+    let warnings = undo.restore_rows("rental").unwrap()["warnings"].to_string();
+    assert!(warnings.contains("dated"), "{warnings}");
     // A table lock would wait for this reader.
     sql.run_all(&["BEGIN", "SELECT COUNT(*) FROM rental"]).await;
     for (args, written) in [
-        ("rental --where id<=100 --yes", Some(50)),
-        ("rental --yes", Some(400)),
-        ("item --revert price --only-if price=0 --yes", Some(499)),
-        ("item --revert price --yes", Some(1)),
-        ("dropped --yes", Some(500)),
-        ("stamped --yes", None),
-        ("stamped --may-differ stamp --yes", Some(1)),
-        ("recoded --yes", None),
+        ("rental --where id<=100", Some(50)),
+        ("rental", Some(400)),
+        ("item --revert price --only-if price=0", Some(499)),
+        ("item --revert price", Some(1)),
+        ("dropped", Some(500)),
+        ("stamped", None),
+        ("stamped --may-differ stamp", Some(1)),
+        ("recoded", None),
     ] {
-        assert_eq!(
-            restore_rows(args)["written_rows"].as_u64(),
-            written,
-            "{args}"
-        );
+        assert_eq!(undo.written_rows(args).ok(), written, "{args}");
     }
     sql.run_all(&["COMMIT"]).await;
     assert_eq!(sql.rows(CHECKSUMS).await.unwrap(), before);
-    cluster.stop();
+    undo.stop();
 }

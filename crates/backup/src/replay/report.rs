@@ -1,6 +1,7 @@
 //! The results of a restore that `quorate restore` and `quorate backup verify` report.
 
 use chrono::{DateTime, Utc};
+use quorate_mysqld::TIME_ZONE_KEY;
 use serde::Serialize;
 
 use super::compare::ChecksumComparison;
@@ -17,6 +18,8 @@ pub(crate) struct RestoredDataSummary {
     pub(crate) tables: ChecksumComparison,
     /// Startup options that the servers of the new cluster need, as `name=value`.
     pub(crate) mysqld_options: Vec<String>,
+    #[serde(skip)]
+    pub(super) system_time_zone: Option<String>,
 }
 
 /// The last transaction that a restore took from the archive.
@@ -30,6 +33,7 @@ impl RestoredDataSummary {
     pub(super) fn new(plan: &RestorePlan, result: RestoreResult) -> Self {
         let last = plan.last_transaction;
         Self {
+            system_time_zone: result.settings.get(TIME_ZONE_KEY).cloned(),
             gtid_set: result.executed.to_string(),
             applied_transactions: result.transactions,
             last_transaction: last.map(|(gtid, committed_at)| LastRestoredTransaction {
@@ -47,6 +51,7 @@ impl RestoredDataSummary {
         Self {
             gtid_set: set("1-8").to_string(),
             applied_transactions: 3,
+            system_time_zone: None,
             last_transaction: Some(LastRestoredTransaction {
                 gtid: gtid(8).to_string(),
                 committed_at: DateTime::UNIX_EPOCH,

@@ -18,6 +18,12 @@ use serde::{Deserialize, Serialize};
 use super::find_mysqld;
 
 const START_FILE: &str = "quorate-restored.json";
+const SERVER_OPTIONS: [&str; 4] = [
+    "skip-grant-tables",
+    "super-read-only=ON",
+    "default-time-zone=+00:00",
+    "max-allowed-packet=1G",
+];
 
 /// The mysqld and the options that a restored data directory needs. It is stored in that directory.
 #[derive(Serialize, Deserialize)]
@@ -25,6 +31,8 @@ pub(super) struct RestoredStartOptions {
     pub(super) server_version: String,
     pub(super) mysqld: Option<PathBuf>,
     pub(super) options: Vec<String>,
+    /// The zone that `SYSTEM` stands for in the cluster. Release 0.4.0 did not record it.
+    pub(super) system_time_zone: Option<String>,
 }
 
 impl RestoredStartOptions {
@@ -89,19 +97,14 @@ pub async fn with_restored_server<T>(
         host.claim()?,
         "another command is using {name}; wait for it, or leave its SQL shell"
     );
+    if let Some(zone) = &start.system_time_zone {
+        host.set_time_zone(zone);
+    }
     // A command that was killed has left its server running.
     ensure_stopped(&host).await?;
     let mut settings = MysqldSettings::new(1, 0, file("mysqld.sock"));
     settings.extra = start.options;
-    settings.extra.extend(
-        [
-            "skip-grant-tables",
-            "super-read-only=ON",
-            "default-time-zone=+00:00",
-            "max-allowed-packet=1G",
-        ]
-        .map(str::to_owned),
-    );
+    settings.extra.extend(SERVER_OPTIONS.map(str::to_owned));
     let server = TemporaryServer::start(&host, &settings).await?;
     let login = async { Ok(server.log_in(&TokioNet, "root", &Secret::default()).await?) };
     let result = match unless_interrupted("interrupted", Box::pin(login))

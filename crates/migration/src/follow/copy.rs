@@ -65,6 +65,13 @@ pub struct InitialDataCopyArgs {
     /// Do not copy this account. May be repeated.
     #[arg(long, value_name = "USER[@HOST]")]
     skip_account: Vec<String>,
+    /// The time zone of the application's sessions, such as +09:00, in which generated columns and functional indexes
+    /// are computed [default: the follower's].
+    #[arg(long, value_name = "ZONE", allow_hyphen_values = true)]
+    time_zone: Option<String>,
+    /// Compute those columns and indexes in that zone even if they then differ from the source's.
+    #[arg(long)]
+    recompute: bool,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -183,6 +190,8 @@ async fn copy(
         target,
         threads: args.threads.into(),
         skip_accounts: args.skip_account.clone(),
+        time_zone: args.time_zone.as_deref().or(time_zone).map(str::to_owned),
+        recompute: args.recompute,
     };
     let progress = watch::Sender::new(CopyProgress::default());
     let mut printed_notes = 0;

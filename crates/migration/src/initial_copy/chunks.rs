@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use quorate_mysqld::{KeyRange, TableName};
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
 
@@ -18,6 +19,7 @@ use crate::initial_copy::definitions::{
 use crate::initial_copy::error::InitialCopyError;
 use crate::initial_copy::rows::{ALL_ROWS, ChunkCopier, CopyProgress};
 use crate::initial_copy::table::TableColumnLayout;
+use crate::initial_copy::write_zone::WriteZone;
 
 /// The target size of a chunk. A chunk of this size is still in the caches of both servers when it
 /// is read a second time.
@@ -74,8 +76,8 @@ pub(crate) async fn sized_tables(
 struct RemainingRowRange {
     table: Arc<TableColumnLayout>,
     chunk_rows: u64,
-    /// The upper bound of the previous chunk, as an SQL literal.
-    after: Option<String>,
+    /// The upper bound of the previous chunk. Empty before the first one.
+    after: Vec<String>,
 }
 
 /// A key range of a table that one task copies.
@@ -103,12 +105,13 @@ impl ChunkQueue {
                 let Some(SourceTableSize { name, rows, bytes }) = self.tables.pop() else {
                     return Ok(None);
                 };
-                let table = TableColumnLayout::describe(&mut copier.writer, name.clone()).await;
+                let table =
+                    TableColumnLayout::describe(&mut copier.writer, name.clone(), |_| true).await;
                 let row_bytes = (bytes / rows.max(1)).max(1);
                 RemainingRowRange {
                     table: Arc::new(table.map_err(|error| error.for_object(&name))?),
                     chunk_rows: (CHUNK_BYTES / row_bytes).clamp(1, CHUNK_ROWS_MAX),
-                    after: None,
+                    after: Vec::new(),
                 }
             }
         };
@@ -129,31 +132,27 @@ impl ChunkQueue {
             clause: ALL_ROWS.to_owned(),
             is_last_of_several: false,
         };
-        let Some(key) = &chunk.table.key else {
-            return Ok(chunk);
+        let table = TableName {
+            schema: chunk.table.name.schema.clone(),
+            table: chunk.table.name.name.clone(),
         };
-        let column = &key.column;
-        if let Some(after) = &remaining.after {
-            chunk.clause = format!("WHERE {column} > {after}");
+        let next = reader.next_key_filter(&table, &remaining.after, remaining.chunk_rows);
+        let (range, filter) = next.await?.unwrap_or_default();
+        if range.after != remaining.after {
+            return Err(InitialCopyError::SchemaChanged(vec![
+                chunk.table.name.to_string(),
+            ]));
         }
-        let sql = format!(
-            "SELECT {column} FROM {} {} ORDER BY {column} LIMIT {}, 1",
-            chunk.table.aliased_name(),
-            chunk.clause,
-            remaining.chunk_rows
-        );
-        let result = reader.run("find the upper bound of a chunk", sql).await?;
-        match result.rows.first().and_then(|row| row.get(0)) {
-            Some(last) => {
-                let last = key.literal(last);
-                if remaining.after.as_ref() == Some(&last) {
-                    return Err(reader.unexpected_result("find the upper bound of a chunk"));
-                }
-                chunk.clause += &format!(" AND {column} <= {last}");
-                let after = Some(last);
-                self.remaining = Some(RemainingRowRange { after, ..remaining });
-            }
-            None => chunk.is_last_of_several = remaining.after.is_some(),
+        if range == KeyRange::default() {
+            return Ok(chunk);
+        }
+        if range.up_to == range.after {
+            return Err(reader.unexpected_result("find the upper bound of a chunk"));
+        }
+        (chunk.clause, chunk.is_last_of_several) = (filter, range.up_to.is_empty());
+        if !chunk.is_last_of_several {
+            let after = range.up_to;
+            self.remaining = Some(RemainingRowRange { after, ..remaining });
         }
         Ok(chunk)
     }
@@ -186,19 +185,22 @@ pub(crate) async fn copy_all_rows(
     kept: &BTreeSet<SchemaObjectName>,
     readers: Vec<CopyConnection>,
     writers: Vec<CopyConnection>,
+    zone: &WriteZone,
     progress: &watch::Sender<CopyProgress>,
 ) -> Result<BTreeSet<String>, InitialCopyError> {
     let total_rows = tables.iter().map(|table| table.rows).sum();
     progress.send_modify(|progress| progress.total_rows = total_rows);
     let mut copiers = Vec::new();
     for (reader, writer) in readers.into_iter().zip(writers) {
-        copiers.push(ChunkCopier::new(reader, writer, progress.clone()).await?);
+        copiers.push(ChunkCopier::new(reader, writer, zone.clone(), progress.clone()).await?);
     }
     // The time zones come first, because generated columns and constraints may use them.
-    let (zones, others): (Vec<_>, Vec<_>) = tables.into_iter().partition(is_time_zone_table);
+    let (zones, others): (Vec<_>, Vec<_>) = tables
+        .into_iter()
+        .partition(|table| table.name.is_time_zone_table());
     for tables in [zones, others] {
         let mut filled = tables.clone();
-        filled.retain(|table| is_time_zone_table(table) || kept.contains(&table.name));
+        filled.retain(|table| table.name.is_time_zone_table() || kept.contains(&table.name));
         let compared = run_pass(&mut copiers, filled, ChunkPass::DeleteOutdated).await?;
         let pass = ChunkPass::CopyExcept(Arc::new(compared.identical));
         let mut total = run_pass(&mut copiers, tables, pass).await?;
@@ -220,10 +222,6 @@ pub(crate) async fn copy_all_rows(
         copier.writer.close().await;
     }
     Ok(notes)
-}
-
-fn is_time_zone_table(table: &SourceTableSize) -> bool {
-    table.name.schema == "mysql" && TIME_ZONE_TABLES.contains(&table.name.name.as_str())
 }
 
 /// Visits all chunks of `tables`, with one task for each of the `copiers`. The same snapshot and
@@ -286,7 +284,7 @@ async fn process_chunk(
         return Ok(());
     };
     if chunk.is_last_of_several {
-        let sql = format!("SELECT COUNT(*) FROM {}", table.aliased_name());
+        let sql = format!("SELECT COUNT(*) FROM {}", table.name.quoted());
         let rows = copier.reader.query_value("count the rows", &sql).await?;
         summary.counted.insert(table.name.clone(), rows);
     }

@@ -6,7 +6,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use quorate_mysql_wire::{QueryError, QueryResult, Row, ServerError};
-use quorate_mysqld::{AdminSession, AdminSessionError};
+use quorate_mysqld::{AdminSession, AdminSessionError, KeyRange, TableName};
+use quorate_sql::quote;
 use quorate_types::GtidSet;
 
 use crate::initial_copy::error::InitialCopyError;
@@ -28,7 +29,7 @@ const SESSION_SETTINGS: &str = "SET SESSION character_set_client=utf8mb4, collat
     character_set_results=binary, time_zone='+00:00', sql_quote_show_create=1, sql_auto_is_null=0, \
     sql_mode='NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES,NO_ENGINE_SUBSTITUTION', \
     net_write_timeout=86400, net_read_timeout=86400, group_concat_max_len=1073741824, \
-    cte_max_recursion_depth=1000, timestamp=DEFAULT";
+    cte_max_recursion_depth=1000, timestamp=DEFAULT, optimizer_switch='use_invisible_indexes=on'";
 
 /// Additional session settings for the target. They keep the copy out of the binlog, and let it
 /// create tables unchanged, whatever rules the target enforces for new tables. Older release series
@@ -94,6 +95,26 @@ impl CopyConnection {
     pub(crate) async fn set(&mut self, settings: &str) -> Result<(), InitialCopyError> {
         let sql = format!("SET SESSION {settings}");
         self.run("configure the session", sql).await.map(drop)
+    }
+
+    pub(crate) async fn set_time_zone(&mut self, zone: &str) -> Result<(), InitialCopyError> {
+        self.set(&format!("time_zone={}", quote(zone))).await
+    }
+
+    pub(crate) async fn packet_bytes_max(&mut self) -> Result<usize, InitialCopyError> {
+        let sql = "SELECT @@max_allowed_packet";
+        self.query_value("read max_allowed_packet", sql).await
+    }
+
+    /// See [`AdminSession::next_key_filter`].
+    pub(crate) async fn next_key_filter(
+        &mut self,
+        table: &TableName,
+        after: &[String],
+        rows: u64,
+    ) -> Result<Option<(KeyRange, String)>, InitialCopyError> {
+        let range = self.session.next_key_filter(table, after, rows).await;
+        range.map_err(|source| self.error(source))
     }
 
     /// Closes the session cleanly, so that the server does not log an aborted connection.

@@ -90,6 +90,10 @@ pub(crate) struct SchemaObjectName {
 }
 
 impl SchemaObjectName {
+    pub(crate) fn is_time_zone_table(&self) -> bool {
+        self.schema == "mysql" && TIME_ZONE_TABLES.contains(&self.name.as_str())
+    }
+
     pub(crate) fn drop_statement(&self) -> String {
         let keyword = self.kind.show_create_layout().0;
         format!("DROP {keyword} IF EXISTS {}", self.quoted())

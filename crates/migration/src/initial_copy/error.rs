@@ -73,11 +73,39 @@ pub enum InitialCopyError {
          {bytes_max}. Increase max_allowed_packet"
     )]
     RowTooLarge { bytes: usize, bytes_max: usize },
+    #[error(
+        "the time zone {0} is unknown: pass an offset such as --time-zone +09:00, or load the time zone tables"
+    )]
+    UnknownTimeZone(String),
+    #[error(
+        "{table} depends on the time zone, but its source has no zone with the same offsets as {zone}: pass \
+         --time-zone with an offset, or with a name in the source's time zone tables"
+    )]
+    TimeZoneNotOnSource { zone: String, table: String },
+    #[error(
+        "{part} of {table} was computed in a time zone other than {zone}: pass --time-zone with the zone of the \
+         sessions that wrote the rows"
+    )]
+    OtherTimeZone {
+        zone: String,
+        table: String,
+        part: String,
+    },
     #[error("a row copy task terminated unexpectedly")]
     Task(#[source] tokio::task::JoinError),
 }
 
 impl InitialCopyError {
+    /// Fails if a server with this `max_allowed_packet` would close the connection for `statement`.
+    pub(crate) fn ensure_fits(statement: &[u8], bytes_max: usize) -> Result<(), Self> {
+        let bytes = statement.len();
+        // The command byte counts towards the packet size.
+        match bytes + 1 < bytes_max {
+            true => Ok(()),
+            false => Err(Self::RowTooLarge { bytes, bytes_max }),
+        }
+    }
+
     /// Wraps the error with the name of the table, stored program or account that was being copied.
     pub(crate) fn for_object(self, name: &impl ToString) -> Self {
         Self::Object {

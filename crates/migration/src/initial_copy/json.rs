@@ -29,24 +29,32 @@ pub(crate) async fn parsers_agree(
 /// document in `column`, each pair preceded by a comma. The expression is NULL if the document's
 /// text is already exact.
 pub(crate) fn fixup_expression(column: &str, same_parser: bool) -> String {
-    // Every parser is exact for numbers with at most 15 digits and no exponent.
-    let simple_numbers_only = match same_parser {
-        true => String::new(),
-        false => format!("AND NOT REGEXP_LIKE({column}, '[0-9]e[-0-9]|[0-9.]{{16}}', 'c')"),
+    // Every parser is exact for numbers with at most 15 digits and no exponent. The pattern gets one number at a time,
+    // because a whole document can exceed `regexp_time_limit`.
+    let is_rounded = |value: &str| match same_parser {
+        true => format!("{value} <> CAST(CAST({value} AS CHAR) AS JSON)"),
+        false => format!("REGEXP_LIKE({value}, '[0-9]e[-0-9]|[0-9.]{{16}}', 'c')"),
     };
     // A decimal compares equal to the corresponding double, so its type must be checked separately.
+    let is_inexact = |value: &str| {
+        let is_rounded = is_rounded(value);
+        format!(
+            "CASE JSON_TYPE({value}) WHEN 'DECIMAL' THEN TRUE WHEN 'DOUBLE' THEN {is_rounded} ELSE FALSE END"
+        )
+    };
     let is_exact = format!(
-        "{column} IS NULL OR ({column} = CAST(CAST({column} AS CHAR) AS JSON) {simple_numbers_only} \
-         AND JSON_TYPE({column}) <> 'DECIMAL' AND 0 = (SELECT COUNT(*) \
-         FROM JSON_TABLE(JSON_EXTRACT({column}, '$**.*', '$**[*]'), '$[*]' COLUMNS (v JSON PATH '$')) inside \
-         WHERE JSON_TYPE(v) = 'DECIMAL'))"
+        "{column} IS NULL OR ({column} = CAST(CAST({column} AS CHAR) AS JSON) AND NOT {} AND 0 = (SELECT COUNT(*) \
+         FROM JSON_TABLE(JSON_EXTRACT({column}, '$**.*', '$**[*]'), '$[*]' COLUMNS (v JSON PATH '$')) quorate_inside \
+         WHERE {}))",
+        is_inexact(column),
+        is_inexact("v")
     );
     let step = "IF(JSON_TYPE(v) = 'OBJECT', CONCAT('.', k), CONCAT('[', i - 1, ']'))";
     let nodes = format!(
-        "WITH RECURSIVE nodes (p, v) AS (SELECT CAST('$' AS CHAR(100000)), {column} UNION ALL \
-         SELECT CONCAT(p, {step}), JSON_EXTRACT(v, CONCAT('$', {step})) FROM nodes, \
+        "WITH RECURSIVE quorate_nodes (p, v) AS (SELECT CAST('$' AS CHAR(100000)), {column} UNION ALL \
+         SELECT CONCAT(p, {step}), JSON_EXTRACT(v, CONCAT('$', {step})) FROM quorate_nodes, \
          JSON_TABLE(CASE JSON_TYPE(v) WHEN 'OBJECT' THEN JSON_KEYS(v) WHEN 'ARRAY' THEN v END, '$[*]' \
-         COLUMNS (i FOR ORDINALITY, k JSON PATH '$')) children)"
+         COLUMNS (i FOR ORDINALITY, k JSON PATH '$')) quorate_children)"
     );
     let value = format!(
         "CASE WHEN JSON_TYPE(v) = 'DECIMAL' AND LOCATE('.', v) THEN CONCAT(v) \
@@ -62,8 +70,10 @@ pub(crate) fn fixup_expression(column: &str, same_parser: bool) -> String {
     );
     format!(
         "IF({is_exact}, NULL, ({nodes} \
-         SELECT GROUP_CONCAT(',_utf8mb4 X''', HEX(p), ''',', {value} SEPARATOR '') FROM nodes \
-         WHERE JSON_TYPE(v) NOT IN ('OBJECT', 'ARRAY', 'STRING', 'INTEGER', 'BOOLEAN', 'NULL')))"
+         SELECT GROUP_CONCAT(',_utf8mb4 X''', HEX(p), ''',', {value} SEPARATOR '') FROM quorate_nodes \
+         WHERE JSON_TYPE(v) NOT IN ('OBJECT', 'ARRAY', 'STRING', 'INTEGER', 'BOOLEAN', 'NULL') \
+         AND IF(JSON_TYPE(v) = 'DOUBLE', {}, TRUE)))",
+        is_rounded("v")
     )
 }
 

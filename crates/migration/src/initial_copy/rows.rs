@@ -8,7 +8,9 @@ use tokio::sync::watch;
 use crate::initial_copy::connection::CopyConnection;
 use crate::initial_copy::error::InitialCopyError;
 use crate::initial_copy::json;
-use crate::initial_copy::table::TableColumnLayout;
+use crate::initial_copy::table::{StagingTable, TableColumnLayout};
+use crate::initial_copy::write_zone::{UTC, WriteZone};
+use crate::initial_copy::zone_dependence::CheckedRows;
 
 /// The clause of a chunk that consists of a complete table.
 pub(crate) const ALL_ROWS: &str = "WHERE TRUE";
@@ -51,6 +53,12 @@ impl RowDigest {
     }
 }
 
+/// Returns whether rows of `table` must not be deleted one by one. That finds their index entries only in the zone in which
+/// they were written, which an earlier copy may have chosen differently, and in which a chunk's bounds can be ambiguous.
+fn needs_truncation(table: &TableColumnLayout) -> bool {
+    table.zone_dependence.index_names().next().is_some()
+}
+
 fn checksum(values: &[Option<Bytes>], scratch: &mut Vec<u8>) -> u64 {
     // CRC32 is fast only on long inputs, so concatenate the values first.
     scratch.clear();
@@ -70,6 +78,7 @@ pub(crate) struct ChunkCopier {
     pub(crate) reader: CopyConnection,
     pub(crate) writer: CopyConnection,
     pub(crate) notes: Vec<String>,
+    zone: WriteZone,
     progress: watch::Sender<CopyProgress>,
     packet_bytes_max: usize,
     same_json_parser: bool,
@@ -79,6 +88,7 @@ impl ChunkCopier {
     pub(crate) async fn new(
         mut reader: CopyConnection,
         mut writer: CopyConnection,
+        zone: WriteZone,
         progress: watch::Sender<CopyProgress>,
     ) -> Result<Self, InitialCopyError> {
         let same_json_parser = json::parsers_agree(&mut reader, &mut writer).await?;
@@ -86,41 +96,38 @@ impl ChunkCopier {
         // characters, and still interprets identifiers as UTF-8.
         writer.set("character_set_client=binary").await?;
         reader.run("set a savepoint", "SAVEPOINT unlocked").await?;
-        let sql = "SELECT @@max_allowed_packet";
-        let packet_bytes_max = writer.query_value("read max_allowed_packet", sql).await?;
+        let packet_bytes_max = writer.packet_bytes_max().await?;
         Ok(Self {
             reader,
             writer,
             notes: Vec::new(),
+            zone,
             progress,
             packet_bytes_max,
             same_json_parser,
         })
     }
 
-    /// Copies the rows that the `WHERE` clause `clause` selects, verifies them by reading them
-    /// back, and returns their count.
+    /// Copies the rows that `clause` selects, verifies them by reading them back, and returns their count.
     pub(crate) async fn copy_chunk(
         &mut self,
         table: &TableColumnLayout,
         clause: &str,
     ) -> Result<u64, InitialCopyError> {
-        let sent = self
-            .transfer_rows(table, clause, &table.insert_prefix())
-            .await?;
+        let dependence = (&table.name, &table.zone_dependence);
+        let verified = self
+            .zone
+            .verify(&mut self.reader, dependence, CheckedRows::Chunk(clause));
+        self.notes.extend(verified.await?);
+        let mut staging = table.staging_table();
+        let at_once = staging.take_if(|_| needs_truncation(table));
+        let sent = self.write_rows(table, clause, at_once).await?;
         let mut stored = self.read_back(table, clause).await?;
-        if sent.copied != stored.copied
-            && let Some(staging) = table.staging_table()
-        {
-            let action = "copy rows through a temporary table";
+        if sent.copied != stored.copied && staging.is_some() {
             self.delete_chunk(table, clause).await?;
             self.progress
                 .send_modify(|progress| progress.rows -= sent.rows);
-            self.writer.run(action, staging.create).await?;
-            self.transfer_rows(table, clause, &staging.insert_prefix)
-                .await?;
-            self.writer.run(action, staging.move_rows).await?;
-            self.writer.run(action, staging.drop).await?;
+            self.write_rows(table, clause, staging).await?;
             stored = self.read_back(table, clause).await?;
         }
         if (sent.rows, sent.copied) != (stored.rows, stored.copied) {
@@ -130,13 +137,48 @@ impl ChunkCopier {
             });
         }
         if sent.generated != stored.generated {
+            if table.zone_dependence.has_columns() && !self.zone.may_recompute {
+                return Err(InitialCopyError::OtherTimeZone {
+                    zone: self.zone.name.clone(),
+                    table: table.name.to_string(),
+                    part: "a stored generated column".to_owned(),
+                });
+            }
             self.notes.push(format!(
                 "A stored generated column of {} has different values than on the source, because \
-                 the target recomputed it in UTC.",
+                 the target recomputed it with its own settings.",
                 table.name
             ));
         }
         Ok(sent.rows)
+    }
+
+    /// Inserts the rows in the zone of the copy, directly or through `staging`, and returns their digest.
+    async fn write_rows(
+        &mut self,
+        table: &TableColumnLayout,
+        clause: &str,
+        staging: Option<StagingTable>,
+    ) -> Result<RowDigest, InitialCopyError> {
+        // The target does not know a named zone before it has these tables.
+        if !table.name.is_time_zone_table() {
+            self.writer.set_time_zone(&self.zone.name).await?;
+        }
+        let sent = if let Some(staging) = staging {
+            let action = "copy rows through a temporary table";
+            self.writer.run(action, staging.create).await?;
+            let sent = self
+                .transfer_rows(table, clause, &staging.insert_prefix)
+                .await?;
+            self.writer.run(action, staging.move_rows).await?;
+            self.writer.run(action, staging.drop).await?;
+            sent
+        } else {
+            self.transfer_rows(table, clause, &table.insert_prefix())
+                .await?
+        };
+        self.writer.set_time_zone(UTC).await?;
+        Ok(sent)
     }
 
     async fn read_back(
@@ -161,7 +203,7 @@ impl ChunkCopier {
     ) -> Result<(), InitialCopyError> {
         let sql = match clause {
             ALL_ROWS => format!("TRUNCATE {}", table.name),
-            _ => format!("DELETE FROM {} {clause}", table.aliased_name()),
+            _ => format!("DELETE {0} FROM {0} {clause}", table.name.quoted()),
         };
         self.writer.run("delete outdated rows", sql).await.map(drop)
     }
@@ -173,6 +215,10 @@ impl ChunkCopier {
         table: &TableColumnLayout,
         clause: &str,
     ) -> Result<Option<u64>, InitialCopyError> {
+        if needs_truncation(table) {
+            self.release_table().await?;
+            return self.delete_chunk(table, ALL_ROWS).await.map(|()| None);
+        }
         let action = "compare the rows of an earlier copy";
         let sql = format!("{} {clause}", table.select_checksum());
         let stored = self.writer.query_rows::<2>(action, &sql).await?;
@@ -206,7 +252,10 @@ impl ChunkCopier {
         insert_prefix: &str,
     ) -> Result<RowDigest, InitialCopyError> {
         let action = "read rows";
-        let sql = format!("{} {clause}", table.select_on_source(self.same_json_parser));
+        let sql = format!(
+            "{} {clause}",
+            table.select_on_source(self.same_json_parser, None)
+        );
         self.reader.begin_rows(action, &sql).await?;
         let mut statement = insert_prefix.as_bytes().to_vec();
         let header_len = statement.len();
@@ -244,13 +293,7 @@ impl ChunkCopier {
     }
 
     async fn insert(&mut self, statement: &[u8], rows: u64) -> Result<(), InitialCopyError> {
-        // The command byte counts towards the packet size.
-        if statement.len() + 1 >= self.packet_bytes_max {
-            return Err(InitialCopyError::RowTooLarge {
-                bytes: statement.len(),
-                bytes_max: self.packet_bytes_max,
-            });
-        }
+        InitialCopyError::ensure_fits(statement, self.packet_bytes_max)?;
         self.writer.run("insert rows", statement).await?;
         self.progress.send_modify(|progress| {
             progress.rows += rows;

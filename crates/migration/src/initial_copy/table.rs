@@ -3,6 +3,7 @@
 
 use std::io::BufRead;
 
+use chrono::DateTime;
 use quorate_mysql_wire::Row;
 use quorate_mysqld::comma_list;
 use quorate_sql::quote_name;
@@ -11,7 +12,7 @@ use crate::initial_copy::connection::CopyConnection;
 use crate::initial_copy::definitions::SchemaObjectName;
 use crate::initial_copy::error::InitialCopyError;
 use crate::initial_copy::json;
-use crate::initial_copy::sql_text::hex_literal;
+use crate::initial_copy::zone_dependence::ZoneDependence;
 
 /// The kind of SQL literal that represents a column's values in an `INSERT`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,23 +21,9 @@ enum InsertLiteralKind {
     /// A binary string, which the target stores unchanged in the column's character set.
     Bytes,
     Json,
-}
-
-/// The first column of the primary key, which is used to split a table into chunks.
-#[derive(Debug)]
-pub(crate) struct ChunkingKeyColumn {
-    pub(crate) column: String,
-    /// The character set for literals of this column, or `None` if the column is numeric.
-    character_set: Option<String>,
-}
-
-impl ChunkingKeyColumn {
-    pub(crate) fn literal(&self, value: &[u8]) -> String {
-        match &self.character_set {
-            Some(character_set) => hex_literal(character_set, value),
-            None => String::from_utf8_lossy(value).into_owned(),
-        }
-    }
+    /// A time with an offset, from which MySQL stores the same instant in every zone and also in a repeated hour. The
+    /// selected value is the number of seconds since the Unix epoch.
+    Instant,
 }
 
 /// The statements that insert rows by way of a temporary table.
@@ -59,7 +46,7 @@ pub(crate) struct StagingTable {
 #[derive(Debug)]
 pub(crate) struct TableColumnLayout {
     pub(crate) name: SchemaObjectName,
-    pub(crate) key: Option<ChunkingKeyColumn>,
+    pub(crate) zone_dependence: ZoneDependence,
     names: Vec<String>,
     literal_kinds: Vec<InsertLiteralKind>,
     values: Vec<String>,
@@ -74,21 +61,17 @@ pub(crate) struct TableColumnLayout {
 
 impl TableColumnLayout {
     /// Reads the table's layout from the target, which has the definition as of the snapshot even
-    /// if the source has changed since.
+    /// if the source has changed since. It covers the columns for whose name `is_wanted` returns true.
     pub(crate) async fn describe(
         target: &mut CopyConnection,
         name: SchemaObjectName,
+        is_wanted: impl Fn(&str) -> bool,
     ) -> Result<Self, InitialCopyError> {
         let action = "list the table's columns";
-        let table = name.quoted();
-        let keys = format!(
-            "SHOW KEYS FROM {table} WHERE Key_name = 'PRIMARY' AND Sub_part IS NULL AND Seq_in_index = 1"
-        );
-        let key = target.run(action, keys).await?.value_by_name("Column_name");
-        let columns = format!("SHOW FULL COLUMNS FROM {table}");
+        let columns = format!("SHOW FULL COLUMNS FROM {}", name.quoted());
         let mut table = Self {
+            zone_dependence: ZoneDependence::read(target, &name).await?,
             name,
-            key: None,
             names: Vec::new(),
             literal_kinds: Vec::new(),
             values: Vec::new(),
@@ -98,18 +81,19 @@ impl TableColumnLayout {
             unrounded_columns: Vec::new(),
             checksum_parts: Vec::new(),
         };
-        for [name, full_type, collation, _, _, _, extra] in
-            target.query_rows(action, &columns).await?
-        {
+        for [name, full_type, _, _, _, _, extra] in target.query_rows(action, &columns).await? {
+            if !is_wanted(&name) {
+                continue;
+            }
             let kind = full_type.split(['(', ' ']).next().unwrap_or_default();
-            let column = format!("copied.{}", quote_name(&name));
+            let mut column = format!("{}.{}", quote_name(&table.name.name), quote_name(&name));
+            if kind == "timestamp" {
+                column = format!("UNIX_TIMESTAMP({column})");
+            }
             if extra.contains("STORED GENERATED") {
                 table.checksum_parts.push(checksum_part(&column, kind));
                 table.generated.push(column);
             } else if !extra.contains("VIRTUAL GENERATED") {
-                if key.as_ref() == Some(&name) {
-                    table.key = chunk_key(&column, kind, &collation);
-                }
                 if let ("float" | "double", Some((_, sign))) = (kind, full_type.split_once(')')) {
                     let definition = format!("{} {kind}{sign}", quote_name(&name));
                     table.unrounded_columns.push(definition);
@@ -127,6 +111,7 @@ impl TableColumnLayout {
             // A FLOAT is printed with only six digits, but a product with all of them. Sending it
             // as a string preserves the sign of a zero.
             "float" | "double" => (InsertLiteralKind::Bytes, format!("{column} * 1e0")),
+            "timestamp" => (InsertLiteralKind::Instant, column),
             "bit" => (
                 InsertLiteralKind::Number,
                 format!("CAST({column} AS UNSIGNED)"),
@@ -161,20 +146,15 @@ impl TableColumnLayout {
         let hash = format!("SHA2(IFNULL(CONCAT(''{parts}), RAND()), 256)");
         format!(
             "SELECT COUNT(*), SUM(CAST(CONV(LEFT({hash}, 16), 16, 10) AS UNSIGNED)) FROM {}",
-            self.aliased_name()
+            self.name.quoted()
         )
     }
 
-    /// Returns the table reference for a `FROM` clause, including the alias that the column
-    /// expressions use.
-    pub(crate) fn aliased_name(&self) -> String {
-        format!("{} copied", self.name.quoted())
-    }
-
-    pub(crate) fn select_on_source(&self, same_json_parser: bool) -> String {
+    /// Returns a query for the rows, with the expression `extra` as a further, last column.
+    pub(crate) fn select_on_source(&self, same_json_parser: bool, extra: Option<String>) -> String {
         let json_columns = self.json_columns.iter();
         let fixups = json_columns.map(|column| json::fixup_expression(column, same_json_parser));
-        self.select(&fixups.collect::<Vec<_>>())
+        self.select(&fixups.chain(extra).collect::<Vec<_>>())
     }
 
     pub(crate) fn select_on_target(&self) -> String {
@@ -189,7 +169,7 @@ impl TableColumnLayout {
             true => "NULL".to_owned(),
             false => list.join(", "),
         };
-        format!("SELECT {list} FROM {}", self.aliased_name())
+        format!("SELECT {list} FROM {}", self.name.quoted())
     }
 
     pub(crate) fn insert_prefix(&self) -> String {
@@ -205,6 +185,10 @@ impl TableColumnLayout {
         let parts = self.names.iter().zip(&self.values).zip(&self.literal_kinds);
         let values = comma_list(parts.map(|((name, value), kind)| match kind {
             InsertLiteralKind::Number => value.clone(),
+            // A copied `TIMESTAMP` column would pass through local time.
+            InsertLiteralKind::Instant => format!(
+                "IF({value} = 0, '0000-00-00', CONCAT(TIMESTAMP '1970-01-01 00:00:00' + INTERVAL {value} SECOND, '+00:00'))"
+            ),
             InsertLiteralKind::Bytes | InsertLiteralKind::Json => name.clone(),
         }));
         (!self.unrounded_columns.is_empty()).then(|| StagingTable {
@@ -214,7 +198,8 @@ impl TableColumnLayout {
             ),
             insert_prefix: format!("INSERT INTO {staging} ({columns}) VALUES "),
             move_rows: format!(
-                "INSERT INTO {table} ({columns}) SELECT {values} FROM {staging} copied"
+                "INSERT INTO {table} ({columns}) SELECT {values} FROM {staging} {}",
+                quote_name(&self.name.name)
             ),
             drop: format!("DROP TEMPORARY TABLE {staging}"),
         })
@@ -257,6 +242,7 @@ impl TableColumnLayout {
             (None, ..) => out.extend_from_slice(b"NULL"),
             (Some(value), InsertLiteralKind::Number, _) => out.extend_from_slice(value),
             (Some(value), InsertLiteralKind::Bytes, _) => write_string(b"_binary'", value, out),
+            (Some(value), InsertLiteralKind::Instant, _) => write_instant(value, out),
             (Some(value), InsertLiteralKind::Json, None) => write_string(b"_utf8mb4'", value, out),
             (Some(value), InsertLiteralKind::Json, Some(fixup)) => {
                 write_string(b"JSON_REPLACE(_utf8mb4'", value, out);
@@ -298,20 +284,15 @@ fn checksum_part(value: &str, kind: &str) -> String {
     }
 }
 
-/// Returns the chunking key for a column, or `None` if its type is unsuitable. Comparisons with
-/// literals of the type must follow the sort order of the index.
-pub(crate) fn chunk_key(column: &str, kind: &str, collation: &str) -> Option<ChunkingKeyColumn> {
-    let character_set = match kind {
-        "char" | "varchar" => Some(collation.split('_').next()?),
-        "binary" | "varbinary" => Some("binary"),
-        "date" | "datetime" | "timestamp" => Some("ascii"),
-        _ if is_exact_number(kind) => None,
-        _ => return None,
+fn write_instant(seconds: &[u8], out: &mut Vec<u8>) {
+    let seconds = String::from_utf8_lossy(seconds);
+    let (whole, fraction) = seconds.split_at(seconds.find('.').unwrap_or(seconds.len()));
+    let whole = whole.parse().ok().filter(|whole| *whole != 0);
+    let text = match whole.and_then(|whole| DateTime::from_timestamp(whole, 0)) {
+        Some(at) => format!("{}{fraction}+00:00", at.naive_utc()),
+        None => "0000-00-00 00:00:00".to_owned(),
     };
-    Some(ChunkingKeyColumn {
-        column: column.to_owned(),
-        character_set: character_set.map(str::to_owned),
-    })
+    write_string(b"'", text.as_bytes(), out);
 }
 
 fn write_string(prefix: &[u8], value: &[u8], out: &mut Vec<u8>) {

@@ -33,7 +33,11 @@ pub(crate) struct TableClause<'t>(Vec<SpannedToken<'t>>);
 /// partitions.
 pub(crate) fn split_clauses(statement: &[u8]) -> Vec<TableClause<'_>> {
     let tokens = SqlTokenizer::with_dialect(statement, SHOW_DIALECT).with_spans();
-    let tokens = tokens.skip_while(|(_, token)| *token != SqlToken::Symbol(b'('));
+    split_parenthesized(tokens.skip_while(|(_, token)| *token != SqlToken::Symbol(b'(')))
+}
+
+/// Splits the list that the first token opens. The last clause holds the tokens after that list.
+fn split_parenthesized<'t>(tokens: impl Iterator<Item = SpannedToken<'t>>) -> Vec<TableClause<'t>> {
     let (mut clauses, mut current) = (Vec::new(), Vec::new());
     let (mut depth, mut is_in_list) = (1, true);
     for (span, token) in tokens.skip(1) {
@@ -86,7 +90,41 @@ impl<'t> TableClause<'t> {
         texts
     }
 
-    fn has_type(&self, types: &[&str]) -> bool {
+    pub(crate) fn tokens(&self) -> impl Iterator<Item = SqlToken<'t>> {
+        self.0.iter().map(|(_, token)| *token)
+    }
+
+    pub(crate) fn starts_with(&self, words: &[&str]) -> bool {
+        self.0.first().is_some_and(|(_, token)| token.is_any(words))
+    }
+
+    pub(crate) fn has_keyword(&self, keyword: &str) -> bool {
+        self.token_after(keyword, 0).is_some()
+    }
+
+    /// Returns the name of an ordinary or a unique index.
+    pub(crate) fn index_name(&self) -> Option<String> {
+        let (_, name) = self.token_after("KEY", 1)?;
+        let name = name
+            .identifier()
+            .filter(|_| self.starts_with(&["KEY", "UNIQUE"]))?;
+        String::from_utf8(name).ok()
+    }
+
+    /// Returns the items in the first parentheses after `keyword`.
+    pub(crate) fn list_after(&self, keyword: &str) -> Vec<Self> {
+        let Some((keyword, _)) = self.token_after(keyword, 0) else {
+            return Vec::new();
+        };
+        let tokens = self.0.iter().skip_while(|(span, token)| {
+            span.start < keyword.end || *token != SqlToken::Symbol(b'(')
+        });
+        let mut items = split_parenthesized(tokens.cloned());
+        items.pop();
+        items
+    }
+
+    pub(crate) fn has_type(&self, types: &[&str]) -> bool {
         self.0.get(1).is_some_and(|(_, token)| token.is_any(types))
     }
 
@@ -120,7 +158,7 @@ impl<'t> TableClause<'t> {
             .is_some_and(|(_, token)| token.is_word("NULL"));
         let has_value = ["DEFAULT", "GENERATED", "AUTO_INCREMENT"]
             .iter()
-            .any(|keyword| self.token_after(keyword, 0).is_some());
+            .any(|keyword| self.has_keyword(keyword));
         !is_not_null && !has_value && !self.has_type(&BLOB_TYPES)
     }
 

@@ -1,82 +1,37 @@
 //! The columns of a restored table: which identify a row, and which are written and compared.
 
-use anyhow::ensure;
-use bytes::Bytes;
+use anyhow::{bail, ensure};
 use quorate_mysql_wire::Row;
+use quorate_mysqld::comma_list;
 use quorate_sql::quote_name;
 
 use super::RestoreRowsOptions;
+use super::stored_column::{StoredColumn, contains_name};
 use crate::initial_copy::connection::CopyConnection;
 use crate::initial_copy::definitions::SchemaObjectName;
-use crate::initial_copy::table::{TableColumnLayout, chunk_key};
-
-pub(super) type RowKey = Vec<Option<Bytes>>;
-
-struct StoredColumn {
-    name: String,
-    full_type: String,
-    collation: String,
-    is_key: bool,
-    is_generated: bool,
-    /// Whether an `INSERT` that omits the column has no value for it.
-    is_required: bool,
-}
-
-impl StoredColumn {
-    fn definition(&self) -> impl PartialEq {
-        (
-            &self.name,
-            &self.full_type,
-            &self.collation,
-            self.is_key,
-            self.is_generated,
-        )
-    }
-
-    fn is_in(&self, names: &[String]) -> bool {
-        names
-            .iter()
-            .any(|name| name.trim().to_lowercase() == self.name.to_lowercase())
-    }
-}
+use crate::initial_copy::table::TableColumnLayout;
+use crate::initial_copy::zone_dependence::ZoneDependence;
 
 pub(super) struct RestoredColumns {
     pub(super) layout: TableColumnLayout,
-    /// In the order of a selected row: first those that can be written, then the generated ones.
+    /// In the order of a selected row: first those that can be written, then the generated ones. To revert columns, only
+    /// those and the key are selected.
     all: Vec<StoredColumn>,
     writable_count: usize,
     /// The indexes of the columns that must get their restored values.
     compared: Vec<usize>,
+    same_json_parser: bool,
+    live: LiveDefinition,
 }
 
-async fn stored_columns(
-    conn: &mut CopyConnection,
-    table: &SchemaObjectName,
-) -> anyhow::Result<Vec<StoredColumn>> {
-    let rows = conn
-        .query_rows(
-            "list the columns",
-            &format!("SHOW FULL COLUMNS FROM {}", table.quoted()),
-        )
-        .await?;
-    let required = format!(
-        "SHOW COLUMNS FROM {} WHERE `Null` = 'NO' AND `Default` IS NULL AND Extra IN ('', 'INVISIBLE')",
-        table.quoted()
-    );
-    let required = conn.query_names("list the columns", &required).await?;
-    let stored = rows
-        .into_iter()
-        .filter_map(|[name, full_type, collation, _, key, _, extra]| {
-            (!extra.contains("VIRTUAL GENERATED")).then(|| StoredColumn {
-                is_required: required.contains(&name),
-                name,
-                full_type,
-                collation,
-                is_key: key == "PRI",
-                is_generated: extra.contains("STORED GENERATED"),
-            })
-        });
-    Ok(stored.collect())
+/// What the live table's definition means for the restored rows.
+#[derive(Default)]
+struct LiveDefinition {
+    /// The columns that have another type now.
+    retyped: Vec<String>,
+    /// The columns of the unique indexes, in their order there.
+    unique: Vec<String>,
+    index_hint: String,
 }
 
 impl RestoredColumns {
@@ -84,8 +39,9 @@ impl RestoredColumns {
         restored: &mut CopyConnection,
         table: &SchemaObjectName,
         options: &RestoreRowsOptions,
+        same_json_parser: bool,
     ) -> anyhow::Result<Self> {
-        let mut all = stored_columns(restored, table).await?;
+        let mut all = StoredColumn::list(restored, table).await?;
         all.sort_by_key(|column| column.is_generated);
         ensure!(
             all.iter()
@@ -94,65 +50,108 @@ impl RestoredColumns {
             "{table} has no primary key of ordinary columns, so its rows cannot be matched; copy them with mysqldump, as the backup reference describes"
         );
         for name in options.revert.iter().chain(&options.may_differ) {
-            let Some(column) = all
-                .iter()
-                .find(|column| column.is_in(std::slice::from_ref(name)))
-            else {
-                anyhow::bail!("{table} has no stored column `{name}`");
+            let is_named =
+                |column: &&StoredColumn| contains_name(std::slice::from_ref(name), &column.name);
+            let Some(column) = all.iter().find(is_named) else {
+                bail!("{table} has no stored column `{name}`");
             };
+            // A text key still matches after a change of its letter case.
             ensure!(
-                !column.is_key,
+                !column.is_key || !options.inserts() && !column.collation.is_empty(),
                 "`{name}` is in the primary key, by which the rows are matched"
             );
             ensure!(
-                !column.is_generated || options.revert.is_empty(),
+                !column.is_generated || options.inserts(),
                 "`{name}` is generated; revert the columns that it depends on"
             );
         }
-        let compared = (0..all.len()).filter(|at| match options.revert.is_empty() {
-            true => !all[*at].is_in(&options.may_differ),
-            false => all[*at].is_in(&options.revert),
-        });
+        let is_compared = |name: &str| match options.inserts() {
+            true => !contains_name(&options.may_differ, name),
+            false => contains_name(&options.revert, name),
+        };
+        all.retain(|column| options.inserts() || column.is_key || is_compared(&column.name));
+        let is_selected = |name: &str| all.iter().any(|column| column.name == name);
+        let mut layout = TableColumnLayout::describe(restored, table.clone(), is_selected).await?;
+        let may_differ = |name: &str| contains_name(&options.may_differ, name);
+        layout.zone_dependence.ignore_columns(may_differ);
         Ok(Self {
-            compared: compared.collect(),
+            compared: (0..all.len())
+                .filter(|at| is_compared(&all[*at].name))
+                .collect(),
             writable_count: all.partition_point(|column| !column.is_generated),
-            layout: TableColumnLayout::describe(restored, table.clone()).await?,
+            layout,
             all,
+            same_json_parser,
+            live: LiveDefinition::default(),
         })
     }
 
-    /// Fails unless the live table has the same key and all these columns. Values are copied as bytes, which would mean
-    /// something else in another type or character set.
-    pub(super) async fn ensure_unchanged(
-        &self,
+    /// Reads the live table's definition. Fails unless it has the same key, and the selected values mean the same in it.
+    pub(super) async fn match_live_table(
+        &mut self,
         live: &mut CopyConnection,
         inserts: bool,
     ) -> anyhow::Result<()> {
-        let current = stored_columns(live, &self.layout.name).await?;
-        for column in self
-            .all
-            .iter()
-            .chain(current.iter().filter(|column| column.is_key))
-        {
-            ensure!(
-                [&current, &self.all].iter().all(|all| all
-                    .iter()
-                    .any(|other| other.definition() == column.definition())),
-                "column {} was altered or dropped since the restored point in time; give it its former definition first",
-                column.name
-            );
+        let table = &self.layout.name;
+        let current = StoredColumn::list(live, table).await?;
+        for column in &self.all {
+            let now = current.iter().find(|now| now.name == column.name);
+            let Some(now) = now.filter(|now| column.is_compatible_with(now)) else {
+                bail!(
+                    "column {} was altered or dropped since the restored point in time; give it its former definition first",
+                    column.name
+                );
+            };
+            if now.full_type != column.full_type {
+                self.live.retyped.push(column.name.clone());
+            }
         }
-        for column in current
-            .iter()
-            .filter(|column| inserts && column.is_required)
-        {
+        for now in &current {
+            let before = self.all.iter().find(|column| column.name == now.name);
             ensure!(
-                self.all.iter().any(|old| old.name == column.name),
+                now.is_key == before.is_some_and(|column| column.is_key),
+                "the primary key has changed since the restored point in time, so the rows cannot be matched; give it its former columns first"
+            );
+            ensure!(
+                before.is_some() || !(inserts && now.is_required),
                 "column {} was added since the restored point in time; give it a default first",
-                column.name
+                now.name
             );
         }
+        let sql = format!("SHOW KEYS FROM {} WHERE NOT Non_unique", table.quoted());
+        let parts = live.query_rows("list the unique indexes", &sql).await?;
+        self.live.unique = parts
+            .into_iter()
+            .map(|[_, _, _, _, column]| column)
+            .collect();
+        self.live.index_hint = ZoneDependence::read(live, table).await?.ignore_indexes();
         Ok(())
+    }
+
+    pub(super) fn was_retyped(&self, name: &str) -> bool {
+        contains_name(&self.live.retyped, name)
+    }
+
+    pub(super) fn select_restored(&self) -> String {
+        let select = self.layout.select_on_source(self.same_json_parser, None);
+        select + &self.layout.zone_dependence.ignore_indexes()
+    }
+
+    /// The expression `extra` becomes a further, last column.
+    pub(super) fn select_live(&self, extra: String) -> String {
+        self.layout
+            .select_on_source(self.same_json_parser, Some(extra))
+            + &self.live.index_hint
+    }
+
+    /// Returns an `ORDER BY` clause for the compared columns that must be unique, and then for the key.
+    pub(super) fn order_by_unique_values(&self, direction: &str) -> String {
+        let compared = || self.compared.iter().map(|at| &self.all[*at].name);
+        let unique = self.live.unique.iter();
+        let unique = unique.filter(|name| compared().any(|other| other == *name));
+        let names = unique.chain(self.keys().map(|(_, column)| &column.name));
+        let parts = names.map(|name| format!("{} {direction}", quote_name(name)));
+        format!("ORDER BY {}", comma_list(parts))
     }
 
     fn keys(&self) -> impl Iterator<Item = (usize, &StoredColumn)> {
@@ -162,30 +161,11 @@ impl RestoredColumns {
             .filter(|(_, column)| column.is_key)
     }
 
-    pub(super) fn key(&self, row: &Row) -> RowKey {
-        self.keys().map(|(at, _)| row.get(at).cloned()).collect()
-    }
-
     /// Returns the SQL condition that selects `row` by its key.
     pub(super) fn key_condition(&self, row: &Row) -> String {
         let parts = self.keys().map(|(at, column)| {
-            let kind = match column
-                .full_type
-                .split(['(', ' '])
-                .next()
-                .unwrap_or_default()
-            {
-                "enum" | "set" | "bit" | "float" | "double" => "int",
-                "time" => "datetime",
-                text if text.ends_with("text") => "char",
-                kind => kind,
-            };
-            let typed =
-                chunk_key("", kind, &column.collation).or_else(|| chunk_key("", "binary", ""));
-            let literal = typed
-                .zip(row.get(at))
-                .map_or_else(|| "NULL".to_owned(), |(typed, value)| typed.literal(value));
-            format!("{} = {literal}", quote_name(&column.name))
+            row.get(at)
+                .map_or_else(|| "FALSE".to_owned(), |value| column.condition(value))
         });
         parts.collect::<Vec<_>>().join(" AND ")
     }
@@ -213,7 +193,7 @@ impl RestoredColumns {
             .collect()
     }
 
-    pub(super) fn insert_statement(&self, rows: &[&Row]) -> Vec<u8> {
+    pub(super) fn insert_statement<'r>(&self, rows: impl Iterator<Item = &'r Row>) -> Vec<u8> {
         let mut sql = self.layout.insert_prefix().into_bytes();
         for row in rows {
             self.layout.write_row(row, &mut sql);

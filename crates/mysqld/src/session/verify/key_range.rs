@@ -1,4 +1,4 @@
-//! Splits a table into ranges of its primary key, so that a large table can be compared in short steps.
+//! Splits a table into ranges of its primary key, so that a large table can be compared or copied in short steps.
 
 use quorate_mysql_wire::Row;
 use serde::{Deserialize, Serialize};
@@ -152,6 +152,18 @@ impl AdminSession {
         after: &[String],
         rows: u64,
     ) -> Result<Option<KeyRange>, AdminSessionError> {
+        let next = self.next_key_filter(table, after, rows).await?;
+        Ok(next.map(|(range, _)| range))
+    }
+
+    /// Like [`AdminSession::next_key_range`], but also returns the SQL that follows the table's name to select the range
+    /// in a session whose time zone is UTC.
+    pub async fn next_key_filter(
+        &mut self,
+        table: &TableName,
+        after: &[String],
+        rows: u64,
+    ) -> Result<Option<(KeyRange, String)>, AdminSessionError> {
         let action = "find the end of a key range";
         self.run(action, SHOW_GENERATED_KEYS).await?;
         let Some(key) = self.scan_key(table).await? else {
@@ -178,7 +190,9 @@ impl AdminSession {
             let values: Option<_> = (0..key.0.len()).map(|index| row.text(index)).collect();
             range.up_to = values.ok_or(AdminSessionError::UnexpectedResponse { action })?;
         }
-        Ok(Some(range))
+        let filter = key.filter(&range);
+        let filter = filter.ok_or(AdminSessionError::UnexpectedResponse { action })?;
+        Ok(Some((range, filter)))
     }
 
     /// Like [`AdminSession::checksum_table`], for the rows in `range`. Returns `None` if the range belongs to another key.
