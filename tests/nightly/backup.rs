@@ -8,3 +8,4 @@ mod object_store;
 mod point_in_time;
 mod restore_rows;
 mod source_promotion;
+mod table_test;

@@ -297,7 +297,10 @@ impl AlterTestbed {
     }
 }
 
-async fn start_reference(cluster: &Cluster, number: u64) -> anyhow::Result<ReferenceServer> {
+pub(crate) async fn start_reference(
+    cluster: &Cluster,
+    number: u64,
+) -> anyhow::Result<ReferenceServer> {
     let server = ReferenceServer::start(&cluster.dir.join(format!("bare{number}"))).await;
     let mut root = Session::root(&server.socket).await?;
     root.run("SET GLOBAL sync_binlog = 0, innodb_flush_log_at_trx_commit = 0")

@@ -14,7 +14,7 @@ pub(crate) const VOLATILE_COLUMN: &str = "stamp";
 /// The settings under which rows are written. They let a table hold any value that MySQL can store.
 const ROW_SETTINGS: [&str; 2] = [
     "sql_mode = 'ALLOW_INVALID_DATES,NO_AUTO_VALUE_ON_ZERO'",
-    "time_zone = '+00:00'",
+    "time_zone = 'SYSTEM'",
 ];
 /// The number of `INSERT` statements that fill a table. A value that even `INSERT IGNORE` rejects
 /// costs the rows of one statement.
@@ -46,6 +46,9 @@ pub(crate) struct Case {
     pub(crate) kill_after_ms: Option<u64>,
     /// Statements whose responses are compared afterwards.
     pub(crate) later: Vec<String>,
+    /// With `--mode undo`, the seed of the mistake.
+    #[serde(default)]
+    pub(crate) mistake_seed: u64,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -6,6 +6,7 @@ use std::fmt::Display;
 use std::path::Path;
 
 use crate::case::{Case, VOLATILE_COLUMN, join, quote_name};
+use crate::indexes::compare_and_empty_indexes;
 use crate::session::{Response, Session, row_session};
 
 /// The views of `information_schema` that are compared: the name, the expression for the schema,
@@ -97,7 +98,7 @@ pub(crate) struct Servers<'a> {
 }
 
 /// Compares the schema, then runs the case's later statements on both servers and compares it
-/// again. A difference that would only repeat an earlier one is left out.
+/// again, and finally its indexes. A difference that would only repeat an earlier one is left out.
 pub(crate) async fn compare_case(
     servers: Servers<'_>,
     schema: &str,
@@ -161,6 +162,9 @@ pub(crate) async fn compare_case(
             difference.kind.insert_str(0, "after later statements, ");
             differences.push(difference);
         }
+    }
+    if differences.is_empty() {
+        differences.extend(compare_and_empty_indexes(servers, schema, case).await?);
     }
     Ok(differences)
 }

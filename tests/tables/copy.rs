@@ -139,7 +139,7 @@ impl CopyTestbed {
                 match &error {
                     None => verdicts.push((it.index, self.compare(&it).await?)),
                     Some(text) if is_alone || is_named(&it) => {
-                        let difference = copy_failure(text, &it.schema);
+                        let difference = command_failure("copy", text, &it.schema);
                         verdicts.push((it.index, Verdict::new(Outcome::Aborted, [difference])));
                     }
                     Some(_) if names_any => {
@@ -316,8 +316,8 @@ fn is_stale_on_source(difference: &Difference, case: &Case) -> bool {
     }
 }
 
-/// Describes a failed copy. Its kind is MySQL's error code, or else the first words of the cause.
-fn copy_failure(error: &str, schema: &str) -> Difference {
+/// Describes a failed `command`. Its kind is MySQL's error code, or else the first words of the cause.
+pub(crate) fn command_failure(command: &str, error: &str, schema: &str) -> Difference {
     let line = error
         .lines()
         .find(|line| line.contains(schema))
@@ -331,5 +331,9 @@ fn copy_failure(error: &str, schema: &str) -> Difference {
         || plain.take(6).collect::<Vec<_>>().join(" "),
         str::to_owned,
     );
-    Difference::new(format!("copy failed: {summary}"), "a copy", line.trim())
+    Difference::new(
+        format!("{command} failed: {summary}"),
+        "success",
+        line.trim(),
+    )
 }

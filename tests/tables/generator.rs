@@ -2,10 +2,12 @@
 
 mod changes;
 mod dice;
+mod local_time;
 mod table;
 mod types;
 
-use self::dice::Dice;
+pub(crate) use self::dice::Dice;
+use self::local_time::add_local_times;
 use self::table::TableBuilder;
 use self::types::Kind;
 use crate::case::{Case, Change};
@@ -50,7 +52,8 @@ const EARLIER: [(u64, &str); 4] = [
     ),
 ];
 
-pub(crate) fn generate(seed: u64, number: u64) -> Case {
+/// With `has_local_times`, half of the tables get values that depend on the time zone.
+pub(crate) fn generate(seed: u64, number: u64, has_local_times: bool) -> Case {
     let mut dice = Dice::new((seed << 32) ^ number);
     let charset = match dice.one_in(6) {
         true => dice.expand("{latin1|latin1|utf8mb3|cp1251|binary|gbk|sjis}"),
@@ -97,7 +100,11 @@ pub(crate) fn generate(seed: u64, number: u64) -> Case {
     let (table, key) = (&case.table.name, &case.table.key_columns[0].name);
     let with_names = |sql: &String| sql.replace("$t", table).replace("$k", key);
     case.earlier = dice.some_of(&EARLIER).iter().map(with_names).collect();
+    if has_local_times && dice.one_in(2) {
+        add_local_times(&mut case.table, &mut dice);
+    }
     case.later = later_statements(&mut dice, &case);
+    case.mistake_seed = dice.below(1 << 32);
     case
 }
 
@@ -156,8 +163,8 @@ mod tests {
     #[test]
     fn cases_are_repeatable_and_survive_saving() {
         for number in 0..500 {
-            let case = generate(1, number);
-            assert_eq!(case, generate(1, number));
+            let case = generate(1, number, true);
+            assert_eq!(case, generate(1, number, true));
             let saved = serde_json::to_string(&case).unwrap();
             assert_eq!(case, serde_json::from_str(&saved).unwrap());
         }

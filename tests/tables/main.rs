@@ -1,4 +1,4 @@
-//! The random table test: checks that an online schema change and `quorate follow copy` give
+//! The random table test: checks that an online schema change, `quorate follow copy` and an undo give
 //! exactly MySQL's result.
 //!
 //! It generates tables, rows and `ALTER TABLE` statements. It runs each case through Quorate and on
@@ -10,12 +10,14 @@ mod case;
 mod compare;
 mod copy;
 mod generator;
+mod indexes;
 #[path = "../sessions/reference_server.rs"]
 mod reference_server;
 mod report;
 mod runner;
 mod session;
 mod shrink;
+mod undo;
 mod writes;
 
 fn main() -> std::process::ExitCode {

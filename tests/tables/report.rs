@@ -12,10 +12,11 @@ pub(crate) enum Outcome {
     Skipped(u16),
     /// MySQL rejected the change with this error code, and so did Quorate.
     FailedAlike(u16),
-    /// Quorate left the change to MySQL.
+    /// Quorate left the change to MySQL, or the mistake changed nothing.
     Plain,
     Online,
     Copied,
+    Undone,
     /// Only one side failed, or the case could not be completed.
     Aborted,
 }
@@ -76,10 +77,11 @@ impl Report {
         self.outcomes.iter().filter(|it| **it == outcome).count()
     }
 
-    /// Returns whether at least a tenth of the cases ran online or were copied. With fewer, the run
+    /// Returns whether at least a tenth of the cases ran online, were copied or were undone. With fewer, the run
     /// has mostly compared MySQL with itself.
     pub(crate) fn is_meaningful(&self) -> bool {
-        let exercised = self.count(Outcome::Online) + self.count(Outcome::Copied);
+        let exercised =
+            self.count(Outcome::Online) + self.count(Outcome::Copied) + self.count(Outcome::Undone);
         exercised > 0 && exercised * 10 >= self.outcomes.len()
     }
 
@@ -102,13 +104,14 @@ impl Report {
             format!("{} ({codes})", counts.values().sum::<usize>())
         };
         format!(
-            "{} cases, {} with differences of {} kinds\n  online {}, copied {}, plain {}, aborted {}\n  \
+            "{} cases, {} with differences of {} kinds\n  online {}, copied {}, undone {}, plain {}, aborted {}\n  \
              failed alike {}\n  skipped {}",
             self.outcomes.len(),
             self.failed_cases,
             self.groups.len(),
             self.count(Outcome::Online),
             self.count(Outcome::Copied),
+            self.count(Outcome::Undone),
             self.count(Outcome::Plain),
             self.count(Outcome::Aborted),
             by_code(&failed_alike),

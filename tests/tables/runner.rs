@@ -1,8 +1,9 @@
 //! Command line and main loop of the random table test. It runs all cases, and then shrinks one
 //! failure of each kind.
 
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -16,14 +17,15 @@ use crate::copy::CopyTestbed;
 use crate::generator::generate;
 use crate::report::{FailureGroup, Report, Verdict};
 use crate::shrink::smaller_cases;
+use crate::undo::UndoTestbed;
 
-/// The number of cases that share one `quorate follow copy`.
-const CASES_PER_COPY: usize = 25;
+/// The number of cases that share one `quorate follow copy`, or one restore.
+const CASES_PER_BATCH: usize = 25;
 /// Ends a run in which `--only` matches nothing.
 const CASES_MAX: u64 = 1_000_000;
 const PROGRESS_INTERVAL_CASES: u64 = 100;
 
-/// Change or copy random tables with Quorate, and compare the results with those of MySQL.
+/// Change, copy or restore random tables with Quorate, and compare the results with those of MySQL.
 #[derive(Debug, Parser)]
 #[command(name = "tables")]
 struct Args {
@@ -59,6 +61,9 @@ struct Args {
     /// Use three nodes, and kill the primary during half of the online schema changes.
     #[arg(long)]
     failovers: bool,
+    /// The time zone of all servers, as a value of TZ. It also adds columns and indexes that depend on it [default: UTC].
+    #[arg(long, value_name = "TZ")]
+    time_zone: Option<String>,
     /// Path of the `quorate` binary to test [default: the version built into this test].
     #[arg(long)]
     program: Option<PathBuf>,
@@ -70,11 +75,14 @@ enum Mode {
     Alter,
     /// `quorate follow copy`.
     Copy,
+    /// `quorate binlog find`, `restore` and `restore-rows`.
+    Undo,
 }
 
 enum Testbed {
     Alter(Box<AlterTestbed>),
     Copy(Box<CopyTestbed>),
+    Undo(Box<UndoTestbed>),
 }
 
 impl Testbed {
@@ -95,12 +103,14 @@ impl Testbed {
                 Box::pin(AlterTestbed::start(name, binary, nodes)).await?,
             )),
             Mode::Copy => Self::Copy(Box::new(Box::pin(CopyTestbed::start(name, binary)).await?)),
+            Mode::Undo => Self::Undo(Box::new(Box::pin(UndoTestbed::start(name, binary)).await?)),
         })
     }
 
     async fn check(&mut self, cases: &[Case]) -> anyhow::Result<Vec<Verdict>> {
         match self {
             Self::Copy(testbed) => Box::pin(testbed.check(cases)).await,
+            Self::Undo(testbed) => Box::pin(testbed.check(cases)).await,
             Self::Alter(testbed) => {
                 let mut verdicts = Vec::new();
                 for case in cases {
@@ -140,6 +150,16 @@ impl Testbed {
 
 pub(crate) fn main() -> ExitCode {
     let args = Args::parse();
+    let zone = args.time_zone.as_deref().unwrap_or("UTC0");
+    if std::env::var("TZ").as_deref() != Ok(zone) {
+        // Every server inherits the variable.
+        let program = std::env::current_exe().expect("failed to locate this program");
+        let error = Command::new(program)
+            .args(std::env::args_os().skip(1))
+            .env("TZ", zone)
+            .exec();
+        panic!("failed to restart in the time zone {zone}: {error}");
+    }
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -198,11 +218,12 @@ async fn run(args: &Args) -> anyhow::Result<()> {
         // Other versions word their log lines differently.
         Testbed::Alter(testbed) => Box::pin(testbed.finish(args.program.is_none())).await?,
         Testbed::Copy(testbed) => testbed.finish(),
+        Testbed::Undo(testbed) => testbed.finish(),
     }
     ensure!(report.groups.is_empty(), "the results differ from MySQL's");
     ensure!(
         report.is_meaningful() || !replayed.is_empty(),
-        "too few cases ran online or were copied"
+        "too few cases ran online, were copied or were undone"
     );
     Ok(())
 }
@@ -216,8 +237,12 @@ fn selected_cases(args: &Args) -> impl Iterator<Item = (u64, Case)> {
         let sql = case.to_string();
         args.only.iter().all(|text| sql.contains(text))
     };
-    let all =
-        (args.first..args.first + CASES_MAX).map(|number| (number, generate(args.seed, number)));
+    let all = (args.first..args.first + CASES_MAX).map(|number| {
+        (
+            number,
+            generate(args.seed, number, args.time_zone.is_some()),
+        )
+    });
     all.filter(is_selected).take(count)
 }
 
@@ -228,10 +253,9 @@ async fn run_random_cases(
 ) -> anyhow::Result<()> {
     let mut selected = selected_cases(args);
     let (started, mut done) = (Instant::now(), 0_u64);
-    let step = if args.mode == Mode::Copy {
-        CASES_PER_COPY
-    } else {
-        1
+    let step = match args.mode {
+        Mode::Alter => 1,
+        Mode::Copy | Mode::Undo => CASES_PER_BATCH,
     };
     while args
         .seconds

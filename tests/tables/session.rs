@@ -73,7 +73,10 @@ pub(crate) struct Session(Conn);
 impl Session {
     pub(crate) async fn root(socket: &Path) -> anyhow::Result<Self> {
         let options = OptsBuilder::default().socket(Some(socket.display().to_string()));
-        Self::open(options.user(Some("root"))).await
+        let mut session = Self::open(options.user(Some("root"))).await?;
+        // A replica may still have the global settings of an undo.
+        session.run("SET autocommit = 1, sql_big_selects = 1, sql_safe_updates = 0, sql_select_limit = 1 << 60").await?;
+        Ok(session)
     }
 
     /// Connects to a loopback port with the account of [`CREATE_ACCOUNT`].

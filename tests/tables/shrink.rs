@@ -126,7 +126,10 @@ mod tests {
     #[test]
     fn shrinks_to_the_part_that_fails() {
         let fails = |case: &Case| case.table.partitioning.is_some();
-        let mut case = (0..).map(|number| generate(1, number)).find(fails).unwrap();
+        let mut case = (0..)
+            .map(|number| generate(1, number, false))
+            .find(fails)
+            .unwrap();
         while let Some(smaller) = smaller_cases(&case).into_iter().find(fails) {
             case = smaller;
         }

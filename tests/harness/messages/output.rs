@@ -111,3 +111,5 @@ pub const STEP_RUN_HERE: &str = "Run on this machine";
 pub const STEP_ON_EACH_MACHINE: &str = "On each machine";
 pub const STEP_ON_ANY_MACHINE: &str = "on any one of them";
 pub const STEP_ON_PRIMARY: &str = "Finally, on the machine";
+pub const GETS_CURRENT_TIME: &str = "gets the current time";
+pub const NO_KEY_TO_MATCH_ROWS: &str = "has no primary key of ordinary columns";

@@ -9,14 +9,14 @@ use quorate_types::SplitMix64;
 const ASCII_TEXT: &str = r"{a|Ab|x y|it''s|a\\b|100%|q_|NULL|0|a`b|/* c */|a) b|-- d|sha1(x)}";
 const OTHER_TEXT: &str = "{é|ß|Ärger|x😀|😀|日本|Жук|€|ı|a?|z}";
 
-pub(super) struct Dice {
+pub(crate) struct Dice {
     random: SplitMix64,
     /// Whether `{$text}` may contain characters outside ASCII.
     pub(super) allows_non_ascii: bool,
 }
 
 impl Dice {
-    pub(super) fn new(seed: u64) -> Self {
+    pub(crate) fn new(seed: u64) -> Self {
         let mut random = SplitMix64::new(seed);
         Self {
             allows_non_ascii: random.below(5) < 2,
@@ -24,20 +24,20 @@ impl Dice {
         }
     }
 
-    pub(super) fn below(&mut self, bound: u64) -> u64 {
+    pub(crate) fn below(&mut self, bound: u64) -> u64 {
         self.random.below(bound)
     }
 
-    pub(super) fn one_in(&mut self, count: u64) -> bool {
+    pub(crate) fn one_in(&mut self, count: u64) -> bool {
         self.below(count) == 0
     }
 
-    pub(super) fn pick<'a, T>(&mut self, items: &'a [T]) -> &'a T {
+    pub(crate) fn pick<'a, T>(&mut self, items: &'a [T]) -> &'a T {
         &items[self.below(items.len() as u64) as usize]
     }
 
     /// Expands each template with a chance of one in its number.
-    pub(super) fn some_of(&mut self, templates: &[(u64, &str)]) -> Vec<String> {
+    pub(crate) fn some_of(&mut self, templates: &[(u64, &str)]) -> Vec<String> {
         let chosen = |(count, template): &(u64, &str)| match self.one_in(*count) {
             true => Some(self.expand(template)),
             false => None,
@@ -45,7 +45,7 @@ impl Dice {
         templates.iter().filter_map(chosen).collect()
     }
 
-    pub(super) fn expand(&mut self, template: &str) -> String {
+    pub(crate) fn expand(&mut self, template: &str) -> String {
         let Some((before, rest)) = template.split_once('{') else {
             return template.to_owned();
         };
