@@ -181,7 +181,7 @@ async fn create(
         .await?;
     for name in [schema, table] {
         if !object_exists(&mut live, &name).await? {
-            let definition = SchemaObjectDefinition::read(restored, name, String::new()).await?;
+            let definition = SchemaObjectDefinition::read_for_creation(restored, name).await?;
             create_table(&mut live, &definition, false).await?;
         }
     }

@@ -163,6 +163,20 @@ impl SchemaObjectDefinition {
         })
     }
 
+    /// Reads one schema or table, with the clauses that `SHOW CREATE TABLE` omits or prints differently.
+    pub(crate) async fn read_for_creation(
+        conn: &mut CopyConnection,
+        name: SchemaObjectName,
+    ) -> Result<Self, InitialCopyError> {
+        let mut definition = Self::read(conn, name, String::new()).await?;
+        if definition.name.kind == SchemaObjectKind::Table {
+            let options = table_statement::read_match_options(conn).await?;
+            let schema = &definition.name.schema;
+            table_statement::restore_clauses(&mut definition.statement, schema, &options);
+        }
+        Ok(definition)
+    }
+
     /// Returns the definition without a table's `AUTO_INCREMENT` counter, so that inserts do not
     /// look like a schema change.
     pub(crate) fn without_auto_increment(&self) -> Self {

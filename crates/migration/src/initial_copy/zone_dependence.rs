@@ -257,10 +257,11 @@ impl DependentIndex {
             let (sql, operator) = match part {
                 IndexPart::Column(name) => (name, "<=>"),
                 IndexPart::Timestamp(name) => {
-                    // A lookup finds only the first of two instants with the same local time.
-                    conditions += &format!(
-                        "UNIX_TIMESTAMP({value}) <=> UNIX_TIMESTAMP(CAST({value} AS DATETIME(6))) AND "
-                    );
+                    // A lookup finds only one of two instants with the same local time.
+                    values.push(format!(
+                        "UNIX_TIMESTAMP({name}) <=> UNIX_TIMESTAMP(CAST({name} AS DATETIME(6))) AS is_reachable_{at}"
+                    ));
+                    conditions += &format!("sample.is_reachable_{at} AND ");
                     (name, "<=>")
                 }
                 IndexPart::Expression(sql) => {

@@ -24,7 +24,7 @@ const INTERRUPTION_CODES: [u16; 4] = [1053, 1213, 2006, 2013];
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
-/// What has been found and done for a batch. Rows are identified by their index in it.
+/// The result of comparing and writing a batch. Rows are identified by their index in it.
 #[derive(Default)]
 pub(super) struct BatchOutcome {
     /// The rows that were missing or different at the first comparison.

@@ -24,7 +24,7 @@ pub(super) struct RestoredColumns {
     live: LiveDefinition,
 }
 
-/// What the live table's definition means for the restored rows.
+/// The parts of the live table's definition that affect the restored rows.
 #[derive(Default)]
 struct LiveDefinition {
     /// The columns that have another type now.

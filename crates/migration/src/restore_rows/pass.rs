@@ -15,7 +15,7 @@ use crate::initial_copy::zone_dependence::CheckedRows;
 const BATCH_ROWS: usize = 200;
 const BATCH_BYTES: usize = 256 << 10;
 
-/// What a pass does with each batch.
+/// The work that a pass does for each batch.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum PassAction {
     /// Compares the rows, and checks the time zone for those that would be written.

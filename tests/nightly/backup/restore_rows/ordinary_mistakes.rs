@@ -92,11 +92,14 @@ async fn each_is_undone_or_refused_for_its_true_reason() {
     assert_eq!(all_rows(&mut sql).await, before);
 
     let primary = undo.cluster.wait_for_primary(TIMEOUT).await;
-    let change = ["alter", "--table", "app.goods", "DROP COLUMN note"];
+    let change = ["alter", "--table", "app.goods", "DROP COLUMN note, FORCE"];
     undo.cluster.run_command(primary, &change).await.unwrap();
     let found = undo.find("goods").await;
     let last = found["transactions"].as_array().unwrap().last().unwrap();
-    assert_eq!(last["statement"], "ALTER TABLE `goods` DROP COLUMN note");
+    assert_eq!(
+        last["statement"],
+        "ALTER TABLE `goods` DROP COLUMN note, FORCE"
+    );
     undo.stop();
 }
 
