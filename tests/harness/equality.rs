@@ -16,8 +16,9 @@ pub async fn fingerprint(socket: &Path) -> Result<(GtidSet, Vec<Vec<String>>), S
     let mut sql = SqlClient::connect_root(socket).await?;
     // With a multi-valued index on a JSON array, `CHECKSUM TABLE` was observed to depend on memory
     // addresses. Tables with JSON columns are therefore compared by the text of their rows.
-    let tables = "SELECT CONCAT('`', table_schema, '`.`', table_name, '`'), \
-                  (SELECT GROUP_CONCAT('`', column_name, '`' ORDER BY ordinal_position) FROM information_schema.columns c \
+    let tables = "SELECT CONCAT('`', REPLACE(table_schema, '`', '``'), '`.`', REPLACE(table_name, '`', '``'), '`'), \
+                  (SELECT GROUP_CONCAT('`', REPLACE(column_name, '`', '``'), '`' ORDER BY ordinal_position) \
+                  FROM information_schema.columns c \
                   WHERE c.table_schema = t.table_schema AND c.table_name = t.table_name \
                   HAVING SUM(data_type = 'json') > 0) FROM information_schema.tables t \
                   WHERE table_schema NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema') \

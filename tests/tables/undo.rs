@@ -1,4 +1,4 @@
-//! `--mode undo`: makes a mistake in the tables of many cases, undoes each as the manual says, and compares the result
+//! `--mode undo`: makes a mistake in the tables of many cases, undoes each by the manual's steps, and compares the result
 //! with a twin on the reference server, which never had the mistake.
 
 mod commands;

@@ -24,7 +24,7 @@ pub(super) const SERVER_SETTINGS: [(u64, &str); 9] = [
 pub(super) struct Mistake {
     /// Each runs in a transaction of its own.
     pub(super) statements: Vec<String>,
-    /// What the user remembers: the condition of the statements, and the column that they have overwritten.
+    /// The facts that the user remembers: the condition of the statements, and the overwritten column.
     pub(super) condition: Option<String>,
     pub(super) overwritten: Option<String>,
     /// Correct statements that follow, and that the twin gets too.

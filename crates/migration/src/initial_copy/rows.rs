@@ -217,7 +217,17 @@ impl ChunkCopier {
     ) -> Result<Option<u64>, InitialCopyError> {
         if needs_truncation(table) {
             self.release_table().await?;
-            return self.delete_chunk(table, ALL_ROWS).await.map(|()| None);
+            // Every chunk of the table gets here, but one `TRUNCATE` is enough.
+            let sql = format!("SELECT EXISTS (SELECT 1 FROM {})", table.name.quoted());
+            if self
+                .writer
+                .query_value::<u8>("check for rows", &sql)
+                .await?
+                == 1
+            {
+                self.delete_chunk(table, ALL_ROWS).await?;
+            }
+            return Ok(None);
         }
         let action = "compare the rows of an earlier copy";
         let sql = format!("{} {clause}", table.select_checksum());

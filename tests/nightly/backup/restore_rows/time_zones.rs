@@ -1,6 +1,6 @@
 //! Restored rows keep their instants, and get the stored columns and index entries that the application gave them.
 
-use quorate_tests::{ClusterOptions, assert_servers_equal};
+use quorate_tests::{ClusterOptions, SqlClient, assert_servers_equal};
 
 use super::fixture::{TIMEOUT, UndoFixture};
 
@@ -62,6 +62,7 @@ async fn rows_are_written_in_the_zone_that_reproduces_them() {
     }
     assert_eq!(undo.written_rows("abroad --time-zone -08:00"), Ok(300));
     check_queries_of_restored_data(&undo);
+    repair_index_of_another_zone(&mut sql).await;
 
     sql.run_all(&[
         "UPDATE orders SET ts = ts + INTERVAL 3 DAY",
@@ -73,11 +74,29 @@ async fn rows_are_written_in_the_zone_that_reproduces_them() {
         let checks = node
             .root()
             .await
-            .rows("CHECK TABLE app.orders, app.readings")
+            .rows("CHECK TABLE app.orders, app.readings, app.damaged")
             .await;
-        assert!(checks.unwrap().iter().map(|row| &row[3]).eq(["OK"; 2]));
+        assert!(checks.unwrap().iter().map(|row| &row[3]).eq(["OK"; 3]));
     }
     undo.stop();
+}
+
+/// Damages a table as 0.4.0 did, and repairs it with the changelog's statement.
+async fn repair_index_of_another_zone(sql: &mut SqlClient) {
+    sql.run_all(&[
+        "CREATE TABLE damaged LIKE orders",
+        "SET time_zone = '+00:00'",
+        "INSERT INTO damaged (id, ts) VALUES (1, '2026-05-01 22:30:00')",
+        "SET time_zone = DEFAULT",
+    ])
+    .await;
+    let hour = "SELECT MAX(hour) FROM damaged FORCE INDEX (day) WHERE DATE(ts) = '2026-05-02'";
+    assert_eq!(sql.value(hour).await.as_deref(), Ok("NULL"));
+    sql.run_all(&["ALTER TABLE damaged FORCE, ALGORITHM=COPY"])
+        .await;
+    assert_eq!(sql.value(hour).await.as_deref(), Ok("0"));
+    sql.run_all(&["UPDATE damaged SET ts = ts + INTERVAL 3 DAY"])
+        .await;
 }
 
 fn check_queries_of_restored_data(undo: &UndoFixture) {

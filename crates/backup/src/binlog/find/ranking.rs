@@ -108,12 +108,12 @@ pub(super) struct Selection {
     pub(super) transactions: Vec<FoundTransaction>,
     pub(super) runs: Vec<TransactionRun>,
     pub(super) total: u64,
-    pub(super) left_out: LeftOut,
+    pub(super) left_out: OmittedCounts,
 }
 
 /// The transactions that belong to no listed run.
 #[derive(Debug, PartialEq, Eq, Serialize)]
-pub(super) struct LeftOut {
+pub(super) struct OmittedCounts {
     pub(super) transactions: u64,
     #[serde(flatten)]
     pub(super) rows: RowCounts,
@@ -231,7 +231,7 @@ impl Ranking {
         let firsts = runs.iter().map(|run| (run.number, run.first.clone()));
         let largest = self.transactions.0.into_iter().rev();
         let largest = largest.map(|((.., Reverse(number)), found)| (number, found));
-        let mut left_out = LeftOut {
+        let mut left_out = OmittedCounts {
             transactions: self.total,
             rows: self.rows,
         };
@@ -314,7 +314,7 @@ mod tests {
     fn slow_job_keeps_its_start_and_reports_the_rest() {
         let selection = select((0..50).map(|hour| (hour * 3600, 1, 100)), 2);
         assert_eq!(runs(&selection), [("0", 1, 100), ("3600", 1, 100)]);
-        let LeftOut { transactions, rows } = selection.left_out;
+        let OmittedCounts { transactions, rows } = selection.left_out;
         assert_eq!((transactions, rows.deleted), (48, 4800));
     }
 

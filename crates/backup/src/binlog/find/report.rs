@@ -5,7 +5,7 @@ use quorate_client::output::table::format_table;
 use quorate_client::output::time::format_time;
 use serde::Serialize;
 
-use super::ranking::{FoundTransaction, LeftOut, RUN_PAUSE_MAX, RowCounts, Selection};
+use super::ranking::{FoundTransaction, OmittedCounts, RUN_PAUSE_MAX, RowCounts, Selection};
 use super::unsearched::UnsearchedPeriod;
 
 #[derive(Serialize)]
@@ -49,7 +49,7 @@ pub(super) struct FindReport {
     transactions: Vec<FoundTransaction>,
     runs: Vec<ListedRun>,
     total: u64,
-    left_out: LeftOut,
+    left_out: OmittedCounts,
     unsearched: Vec<UnsearchedPeriod>,
     archive_complete_until: Option<DateTime<Utc>>,
 }
@@ -111,7 +111,7 @@ impl FindReport {
         if self.runs.iter().any(|run| run.transactions > 1) {
             text += "Similar transactions are one entry, with the first one's GTID. ";
         }
-        let LeftOut { transactions, rows } = self.left_out;
+        let OmittedCounts { transactions, rows } = self.left_out;
         if transactions > 0 {
             let rows = describe(rows, None);
             text += &format!(
