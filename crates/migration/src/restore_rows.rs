@@ -110,9 +110,7 @@ pub async fn restore_rows(
         "the cluster has no {table}; omit --revert to create it"
     );
     if exists {
-        columns
-            .match_live_table(&mut live, options.inserts())
-            .await?;
+        columns.match_live_table(&mut live, options).await?;
     }
     let zone = WriteZone::resolve(&mut restored, &mut live, options.time_zone.as_deref()).await?;
     let mut warnings = warnings(&mut restored, &mut live, options, exists).await?;

@@ -92,8 +92,12 @@ pub(crate) async fn run(args: &HistoryArgs) -> anyhow::Result<()> {
         .events
         .into_iter()
         .filter_map(HistoryEvent::from_entry);
+    let end_ms = |event: &HistoryEvent| {
+        let pause_ms = event.write_pause_ms.unwrap_or_default();
+        event.at_ms.saturating_add(pause_ms)
+    };
     let events = events
-        .filter(|event| event.at_ms >= since_ms && (args.all || event.kind.is_major()))
+        .filter(|event| end_ms(event) >= since_ms && (args.all || event.kind.is_major()))
         .collect();
     let report = HistoryReport {
         events,

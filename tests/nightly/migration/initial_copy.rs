@@ -19,7 +19,7 @@ const SCHEMA_SQL: [&str; 6] = [
     "CREATE TABLE app.memory (id INT) ENGINE=MEMORY",
     "CREATE TABLE app.child (id INT PRIMARY KEY, \
      FOREIGN KEY (id) REFERENCES app.parent (id) ON DELETE CASCADE)",
-    "CREATE TABLE app.zoned (t TIMESTAMP, CONSTRAINT not_utc CHECK (HOUR(t) <> 0))",
+    "CREATE TABLE app.zoned (t TIMESTAMP, CONSTRAINT not_midnight CHECK (HOUR(t) <> 0))",
 ];
 const ZONE_SQL: [&str; 3] = [
     "INSERT INTO mysql.time_zone VALUES (1, 'N')",
@@ -60,14 +60,14 @@ async fn copy_reports_all_problems_resumes_and_keeps_named_time_zone() {
     assert_eq!(report.contains("app.child"), logs_cascades, "{report}");
     assert!(!work_dir.exists());
 
-    // The copy evaluates the constraint in UTC, where this row violates it.
+    // The copy evaluates the constraint in the cluster's zone, where this row violates it.
     for statement in ZONE_SQL.iter().chain(&[
         "DROP TABLE app.memory, app.child",
         "ALTER TABLE app.parent ADD padding TEXT",
         "UPDATE app.parent SET padding = REPEAT('p', 60000)",
         "ANALYZE TABLE app.parent",
-        "SET time_zone = 'Test/Zone'",
-        "INSERT INTO app.zoned VALUES ('2026-01-01 01:30:00')",
+        "SET time_zone = '+00:00'",
+        "INSERT INTO app.zoned VALUES ('2026-01-01 23:30:00')",
     ]) {
         source.run(statement).await.expect(statement);
     }
@@ -75,7 +75,9 @@ async fn copy_reports_all_problems_resumes_and_keeps_named_time_zone() {
     failed.expect_err("a row must violate the constraint");
     assert!(work_dir.exists());
 
-    server.run("ALTER TABLE app.zoned DROP CHECK not_utc").await;
+    server
+        .run("ALTER TABLE app.zoned DROP CHECK not_midnight")
+        .await;
     let output = run_follow(BINARY, &dir, &args).await;
     let output = output.expect("resume the copy").replace(' ', "");
     // Three rows of `app.parent`, and three of the time zone tables.
@@ -87,7 +89,7 @@ async fn copy_reports_all_problems_resumes_and_keeps_named_time_zone() {
         let mut root = cluster.node(NodeId(id)).root().await;
         let sql = "SELECT CONCAT(@@GLOBAL.time_zone, ' ', TIME(t)) FROM app.zoned";
         let local = root.value(sql).await.expect("read the local time");
-        assert_eq!(local, "Test/Zone 01:30:00", "node {id}");
+        assert_eq!(local, "Test/Zone 00:30:00", "node {id}");
     }
     drop(server);
     cluster.stop();

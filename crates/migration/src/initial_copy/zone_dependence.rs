@@ -155,6 +155,15 @@ impl ZoneDependence {
         self.indexes.iter().map(|index| index.name.as_str())
     }
 
+    /// Returns the name of a stored column or an index that `earlier` does not have with the same definition.
+    pub(crate) fn added_since(&self, earlier: &Self) -> Option<&str> {
+        let mut columns = self.columns.iter();
+        let column = columns.find(|it| !earlier.columns.contains(it));
+        let index = self.indexes.iter().find(|it| !earlier.indexes.contains(it));
+        let name = column.map(|it| &it.name).or(index.map(|it| &it.name));
+        name.map(String::as_str)
+    }
+
     /// Excludes the stored columns for which `may_differ` returns true from the checks.
     pub(crate) fn ignore_columns(&mut self, may_differ: impl Fn(&str) -> bool) {
         self.columns.retain(|column| !may_differ(&column.name));

@@ -90,9 +90,9 @@ impl RestoredColumns {
     pub(super) async fn match_live_table(
         &mut self,
         live: &mut CopyConnection,
-        inserts: bool,
+        options: &RestoreRowsOptions,
     ) -> anyhow::Result<()> {
-        let table = &self.layout.name;
+        let (table, inserts) = (&self.layout.name, options.inserts());
         let current = StoredColumn::list(live, table).await?;
         for column in &self.all {
             let now = current.iter().find(|now| now.name == column.name);
@@ -124,7 +124,16 @@ impl RestoredColumns {
             .into_iter()
             .map(|[_, _, _, _, column]| column)
             .collect();
-        self.live.index_hint = ZoneDependence::read(live, table).await?.ignore_indexes();
+        let mut dependence = ZoneDependence::read(live, table).await?;
+        dependence.ignore_columns(|name| contains_name(&options.may_differ, name));
+        let added = dependence.added_since(&self.layout.zone_dependence);
+        if let Some(name) = added.filter(|_| options.time_zone.is_none()) {
+            bail!(
+                "`{name}` was added since the restored point in time and depends on the writer's time zone, which therefore \
+                 cannot be checked; pass the application's zone as --time-zone"
+            );
+        }
+        self.live.index_hint = dependence.ignore_indexes();
         Ok(())
     }
 

@@ -33,7 +33,7 @@ struct Observations {
 
 pub(crate) struct NoPrimaryPeriods {
     state: Mutex<Observations>,
-    /// The file with the time at which a primary was last seen serving.
+    /// The file with the time at which a primary was last seen serving. A second line has the cause of its loss.
     file: Option<PathBuf>,
 }
 
@@ -64,13 +64,18 @@ impl NoPrimaryPeriods {
         let saved = file
             .as_ref()
             .and_then(|file| std::fs::read_to_string(file).ok());
-        let latest = saved
-            .and_then(|text| text.trim().parse().ok())
-            .map(|since_ms| HistoryEvent {
-                cause: Some(ALL_DOWN.to_owned()),
+        let latest = saved.and_then(|text| {
+            let (since_ms, cause) = text.split_once('\n')?;
+            let cause = match cause.trim() {
+                "" => ALL_DOWN.to_owned(),
+                cause => format!("{cause}; then {ALL_DOWN}"),
+            };
+            Some(HistoryEvent {
+                cause: Some(cause),
                 is_estimated: true,
-                ..new_period(since_ms, None)
-            });
+                ..new_period(since_ms.trim().parse().ok()?, None)
+            })
+        });
         let state = Mutex::new(Observations {
             latest,
             ..Observations::default()
@@ -166,17 +171,26 @@ impl NoPrimaryPeriods {
         ended.into_iter().filter_map(to_event).collect()
     }
 
+    fn text_to_save(&self) -> Option<String> {
+        let state = self.state.lock();
+        let (at_ms, cause) = match (state.served, &state.latest) {
+            _ if !state.ended.is_empty() => return None,
+            (Some((_, at_ms)), _) => (at_ms, ""),
+            (None, Some(period)) if !period.is_estimated => {
+                (period.at_ms, period.cause.as_deref()?)
+            }
+            (None, _) => return None,
+        };
+        Some(format!("{at_ms:20}\n{cause}"))
+    }
+
     /// Saves the time at which a primary was last seen, until the node stops. The file is not synced, to leave the disk
     /// to commits, so after a power loss it can be half a minute too old.
     pub(crate) async fn persist(&self) {
         let Some(file) = &self.file else { return };
         loop {
             tokio::time::sleep(SAVE_INTERVAL).await;
-            let served = {
-                let state = self.state.lock();
-                state.served.filter(|_| state.ended.is_empty())
-            };
-            let (Some((_, at_ms)), file) = (served, file.clone()) else {
+            let (Some(text), file) = (self.text_to_save(), file.clone()) else {
                 continue;
             };
             let write = move || {
@@ -186,7 +200,8 @@ impl NoPrimaryPeriods {
                     .write(true)
                     .truncate(false)
                     .open(file)?;
-                file.write_all(format!("{at_ms:20}\n").as_bytes())
+                file.write_all(text.as_bytes())?;
+                file.set_len(text.len() as u64)
             };
             // The history reports a disk that cannot be written, and an old time only makes an estimate worse.
             let _ = tokio::task::spawn_blocking(write).await;
@@ -249,6 +264,23 @@ mod tests {
         observe(&periods, [Primary, Down, Replica], 92_000);
         assert_eq!(periods.take_ended(OWN, &[]), []);
         assert_eq!(periods.ongoing(OWN, 99_000), None);
+    }
+
+    #[test]
+    fn restart_during_an_outage_keeps_its_cause() {
+        use Role::{Down, Fenced, Primary, Replica};
+        let dir = tempfile::tempdir().unwrap();
+        let before = NoPrimaryPeriods::open(None);
+        observe(&before, [Primary, Replica, Replica], 1000);
+        observe(&before, [Fenced, Down, Down], 2000);
+        let saved = before.text_to_save().unwrap();
+        std::fs::write(dir.path().join("history.served"), saved).unwrap();
+        let periods = NoPrimaryPeriods::open(Some(&dir.path().join("history")));
+        observe(&periods, [Primary, Replica, Replica], 90_000);
+        let events = periods.take_ended(OWN, &[]);
+        assert_eq!(times(&events), [(1000, Some(89_000), true)]);
+        let cause = events[0].cause.as_ref().unwrap();
+        assert!(cause.starts_with(NO_MAJORITY) && cause.ends_with(ALL_DOWN));
     }
 
     #[test]

@@ -61,6 +61,13 @@ async fn rows_are_written_in_the_zone_that_reproduces_them() {
         assert!(refusal.contains("--time-zone"), "{refusal}");
     }
     assert_eq!(undo.written_rows("abroad --time-zone -08:00"), Ok(300));
+    // The restored data cannot show the zone of an index that it does not have.
+    sql.run_all(&["ALTER TABLE readings ADD KEY later ((DATE(ts)))"])
+        .await;
+    let refusal = undo.written_rows("readings --revert n").unwrap_err();
+    assert!(refusal.contains("`later`"), "{refusal}");
+    let args = "readings --revert n --time-zone SYSTEM";
+    assert_eq!(undo.written_rows(args), Ok(0));
     check_queries_of_restored_data(&undo);
     repair_index_of_another_zone(&mut sql).await;
 

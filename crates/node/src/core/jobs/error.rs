@@ -181,7 +181,10 @@ pub(crate) enum MustCloneReason {
     ReusedGtids(GtidSet),
     #[error("a local statement on the server may have reused the GTIDs {0}")]
     PossiblyReusedGtids(GtidSet),
-    #[error("the server is missing transactions {0} but has later ones")]
+    #[error(
+        "the server is missing transactions {0} but has later ones: either InnoDB failed to write their GTIDs to \
+         mysql.gtid_executed, or its data is damaged"
+    )]
     Gap(GtidSet),
     #[error(
         "the server has lost GTIDs, so it would execute transactions twice: either its GTIDs were reset, or InnoDB \
