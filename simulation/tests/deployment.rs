@@ -49,3 +49,18 @@ fn each_unmet_expectation_is_reported() {
         assert!(output.contains(key), "{output}");
     }
 }
+
+#[test]
+fn closed_pipe_does_not_change_the_exit_code() {
+    let (reader, writer) = std::io::pipe().unwrap();
+    drop(reader);
+    // An empty file describes three nodes without a fault.
+    for (file, code) in [("/dev/null", 0), ("no-such-file", 2)] {
+        let status = Command::new(env!("CARGO_BIN_EXE_sim"))
+            .args(["check", "--seeds=1", file])
+            .stdout(writer.try_clone().unwrap())
+            .stderr(writer.try_clone().unwrap())
+            .status();
+        assert_eq!(status.unwrap().code(), Some(code));
+    }
+}

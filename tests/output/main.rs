@@ -3,6 +3,7 @@
 //! After an intended change, run `INSTA_UPDATE=always cargo test --workspace --test output` and review the diff of
 //! `tests/output/snapshots`. `cargo insta review` also works, but is not required.
 
+mod closed_pipe;
 mod discovery;
 mod help;
 mod mock;

@@ -3,6 +3,9 @@
 //! `store` defines the files on disk, and `replay` restores a data directory from them. Each other
 //! module is one command, and does not depend on another command.
 
+#[macro_use]
+extern crate quorate_client;
+
 pub mod archive;
 pub mod backup;
 pub mod binlog;

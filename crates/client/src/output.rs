@@ -5,6 +5,7 @@
 
 pub mod interrupt;
 pub mod json;
+pub mod print;
 pub mod progress;
 pub mod shell;
 pub mod size;

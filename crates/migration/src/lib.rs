@@ -3,6 +3,9 @@
 //! The replication from the source runs on the primary, so it is in the node's `follow` module.
 //! `restore_rows` copies rows from a restore with the exact literals of the initial copy.
 
+#[macro_use]
+extern crate quorate_client;
+
 pub mod follow;
 mod initial_copy;
 pub mod restore_rows;

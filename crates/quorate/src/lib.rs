@@ -11,6 +11,9 @@
 //!   processes that it started.
 //! - Once a node has started, other users of the machine cannot access its directory.
 
+#[macro_use]
+extern crate quorate_client;
+
 mod account;
 mod add_proxy;
 mod alter;

@@ -1,12 +1,13 @@
 //! `quorate status`: prints the cluster status as a table or as JSON.
 
-use std::io::{IsTerminal, Write as _};
+use std::io::IsTerminal;
 use std::time::Duration;
 
 use quorate_client::cluster::address::NodeAddressArgs;
 use quorate_client::cluster::status::fetch;
 use quorate_client::cluster::status_text::render_status;
 use quorate_client::cluster::wait;
+use quorate_client::output::print::write_stdout;
 
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -42,15 +43,12 @@ pub(crate) async fn run(args: StatusArgs) -> anyhow::Result<()> {
             }
             Err(error) => return Err(error),
         };
-        let mut out = std::io::stdout().lock();
-        if args.watch && !args.json && out.is_terminal() {
-            // Clear the screen and move the cursor to the top.
-            write!(out, "\x1b[2J\x1b[H")?;
-        }
-        out.write_all(text.as_bytes())?;
-        out.flush()?;
-        drop(out);
-        if !args.watch {
+        let clear_screen = match args.watch && !args.json && std::io::stdout().is_terminal() {
+            true => "\x1b[2J\x1b[H",
+            false => "",
+        };
+        let has_reader = write_stdout(format_args!("{clear_screen}{text}"))?;
+        if !args.watch || !has_reader {
             return Ok(());
         }
         tokio::time::sleep(WATCH_INTERVAL).await;

@@ -1,9 +1,9 @@
 //! JSON output for scripts: the `--json` flag that reporting commands share.
 
-use std::io::Write as _;
-
 use anyhow::Context;
 use serde::Serialize;
+
+use super::print::write_stdout;
 
 /// Selects between text for people and JSON for scripts.
 #[derive(Debug, Clone, Copy, Default, clap::Args)]
@@ -26,7 +26,7 @@ impl OutputArgs {
         } else {
             format_text(report)
         };
-        let written = std::io::stdout().write_all(text.as_bytes());
+        let written = write_stdout(format_args!("{text}")).map(drop);
         written.context("failed to write to standard output")
     }
 }

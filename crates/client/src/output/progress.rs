@@ -3,7 +3,6 @@
 
 use std::collections::VecDeque;
 use std::fmt::{Display, Write as _};
-use std::io::Write as _;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -23,8 +22,8 @@ const MIN_RATE_PERIOD: Duration = Duration::from_secs(1);
 /// output, or with `--json` to standard error.
 pub fn print_step(output: OutputArgs, text: impl Display) {
     match output.json {
-        true => eprintln!("{text}"),
-        false => println!("{text}"),
+        true => crate::eprintln!("{text}"),
+        false => crate::println!("{text}"),
     }
 }
 
@@ -51,8 +50,7 @@ impl ProgressReporter {
     pub fn report(&mut self, text: impl FnOnce() -> String) {
         if self.last_report.elapsed() >= REPORT_INTERVAL {
             self.last_report = Instant::now();
-            // Ignore write errors, because standard error may be a closed pipe.
-            let _ = writeln!(std::io::stderr(), "{}", text());
+            crate::eprintln!("{}", text());
         }
     }
 }

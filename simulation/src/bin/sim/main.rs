@@ -1,6 +1,9 @@
 //! The `sim` command: runs seeds with random faults, replays a seed, and runs scenarios, mutation
 //! tests and the model checker.
 
+#[macro_use]
+extern crate quorate_client;
+
 mod check;
 
 use std::path::PathBuf;
@@ -189,6 +192,7 @@ fn main() -> ExitCode {
     tracing_subscriber::fmt()
         .with_env_filter(filter.unwrap_or_else(|_| "off".into()))
         .without_time()
+        .log_internal_errors(false)
         .with_writer(std::io::stderr)
         .init();
     match execute(Cli::parse().command) {
