@@ -33,5 +33,6 @@ async fn crash_exposes_a_blind_retry() {
     let xml = std::fs::read_to_string(sandbox.path().join("out/result.xml")).unwrap();
     assert!(xml.contains(r#"tests="5" failures="1""#), "{xml}");
     assert!(xml.contains(r#"MAX(n) FROM t"><failure"#), "{xml}");
+    assert!(xml.contains("and MAX(n) is "), "{xml}");
     assert!(sandbox.leftovers().is_empty(), "{:?}", sandbox.leftovers());
 }

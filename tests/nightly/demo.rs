@@ -1,16 +1,23 @@
 //! The demo is broken by hand, and tests the manual's example applications.
 
 use std::os::unix::process::CommandExt;
-use std::process::{Child, Command};
+use std::path::PathBuf;
+use std::process::{Child, Command, Output};
 use std::time::Duration;
 
 use quorate_tests::{DemoSandbox, checked_output, free_ports, python_with, wait_for};
 use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::BINARY;
+use crate::runtimes::runtime;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 const EXAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/examples/deposits");
+const BUGGY_PROGRAMS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/clients/fault_testing");
+const README: &str = include_str!("../../README.md");
+/// Defines a shell function that runs a statement with the program's account.
+const SQL: &str =
+    r#"sql() { "$QUORATE" tool mysql -- --no-defaults -Nu "$MYSQL_USER" -e "USE app; $1"; }"#;
 
 /// A demo in its own process group, as under a shell or a CI runner.
 struct RunningDemo(Child);
@@ -37,85 +44,156 @@ impl Drop for RunningDemo {
     }
 }
 
-async fn run_example(sandbox: &DemoSandbox, script: &str, faults: &str, seed: u64) -> Option<i32> {
-    run_with(
-        sandbox,
-        script,
-        &["--faults", faults, "--seed", &seed.to_string()],
-    )
-    .await
+async fn python() -> PathBuf {
+    python_with("deposits", &["PyMySQL==1.1.1"], "pymysql").await
 }
 
-async fn run_with(sandbox: &DemoSandbox, script: &str, options: &[&str]) -> Option<i32> {
-    let python = python_with("deposits", &["PyMySQL==1.1.1"], "pymysql").await;
+/// Runs the README's command with further `options`, and with `script` as its program.
+async fn run_example(sandbox: &DemoSandbox, script: &str, options: &str) -> Output {
+    let line = README.lines().find(|line| line.ends_with("blind_retry.py"));
+    let arguments = line.and_then(|line| line.strip_prefix("$ quorate demo "));
+    let arguments = arguments
+        .expect("the README has no example")
+        .replace("python3", "\"$PYTHON\"")
+        .replace("blind_retry.py", script);
+    let mut shell = Command::new("sh");
+    shell
+        .args(["-c", &format!("\"$0\" demo {options} {arguments}"), BINARY])
+        .env("PYTHON", python().await)
+        .env("TMPDIR", sandbox.path())
+        .current_dir(EXAMPLES);
+    shell.output().expect("failed to run the demo")
+}
+
+fn run_shell(sandbox: &DemoSandbox, options: &[&str], script: &str) -> Output {
     let mut demo = sandbox.demo(options);
-    demo.args([
-        "--schema=schema.sql",
-        "--invariant",
-        "SELECT balance = 300 FROM accounts",
-        "--",
-    ])
-    .arg(python)
-    .arg(script);
-    demo.current_dir(EXAMPLES)
-        .status()
-        .expect("failed to run the demo")
-        .code()
+    demo.args(["--", "sh", "-c", &format!("{SQL}; {script}")]);
+    demo.output().expect("failed to run the demo")
+}
+
+/// Asserts the exit code, and returns the report.
+#[track_caller]
+fn report_with_code(output: &Output, code: i32) -> String {
+    let [report, errors] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
+    assert_eq!(output.status.code(), Some(code), "{report}{errors}");
+    report.into_owned()
 }
 
 #[tokio::test]
-async fn blind_retry_breaks_its_invariant() {
+async fn blind_retry_breaks_its_invariant_on_each_route() {
     let sandbox = DemoSandbox::new(BINARY).await;
-    assert_eq!(
-        run_example(&sandbox, "blind_retry.py", "partition,crash", 7).await,
-        Some(4)
-    );
+    let report = report_with_code(&run_example(&sandbox, "blind_retry.py", "").await, 4);
+    let failure = report.lines().find(|line| line.starts_with("FAILED"));
+    // A slower machine fits more crashes into the run, and so doubles more deposits.
+    let failure = failure.unwrap().trim_end_matches(char::is_numeric);
+    assert!(README.contains(failure), "{report}");
+    let output = run_example(&sandbox, "blind_retry.py", "--proxy --seed=7").await;
+    assert!(report_with_code(&output, 4).contains("2013 (08007)"));
 }
 
 #[tokio::test]
-async fn program_passes_each_fault_through_the_proxy() {
+async fn idempotency_key_passes_each_fault_on_each_route() {
     let sandbox = DemoSandbox::new(BINARY).await;
-    for fault in ["partition", "crash", "freeze", "switchover"] {
-        assert_eq!(
-            run_with(
-                &sandbox,
-                "idempotent.py",
-                &["--proxy", "--seed=1", "--faults", fault]
-            )
-            .await,
-            Some(0),
-            "{fault}"
-        );
+    let faults = "--faults=partition,crash,freeze,crash-mysqld,switchover";
+    for (seed, route) in [(1, ""), (2, "--proxy"), (3, ""), (4, "--proxy")] {
+        let options = format!("{faults} --seed={seed} {route}");
+        report_with_code(&run_example(&sandbox, "idempotent.py", &options).await, 0);
     }
 }
 
 #[tokio::test]
-async fn idempotency_key_passes_ten_seeds() {
+async fn default_faults_expose_each_kind_of_bug() {
     let sandbox = DemoSandbox::new(BINARY).await;
-    for seed in 1..=10 {
-        let faults = "partition,crash,freeze,crash-mysqld,switchover";
-        assert_eq!(
-            run_example(&sandbox, "idempotent.py", faults, seed).await,
-            Some(0),
-            "seed {seed}"
+    for (bug, code) in [
+        ("continue_after_1213", 4),
+        ("ignore_failed_commit", 4),
+        ("never_reconnect", 3),
+    ] {
+        let invariant =
+            "--invariant=SELECT SUM(balance) = 0 AND MAX(balance) % 40 = 0 FROM accounts";
+        let mut demo = sandbox.demo(&["--repeat", "--proxy", "--schema=schema.sql", invariant]);
+        demo.arg("--").arg(python().await);
+        demo.args(["transfers.py", bug, "buggy"]);
+        report_with_code(&demo.current_dir(BUGGY_PROGRAMS).output().unwrap(), code);
+    }
+}
+
+/// Each run of the program is one login, so every port gets some after each fault.
+#[tokio::test]
+async fn driver_without_key_retrieval_logs_in_after_each_fault() {
+    let (sandbox, node) = (DemoSandbox::new(BINARY).await, runtime("javascript").await);
+    let program = "require('mysql2/promise').createConnection(process.env.DATABASE_URL).then(
+        link => link.query('SELECT 1').catch(() => {}).then(() => link.destroy()),
+        error => { if (error.code != 'PROTOCOL_CONNECTION_LOST') throw error })";
+    for route in [&[][..], &["--proxy"]] {
+        let mut demo = sandbox.demo(route);
+        demo.args(["--repeat", "--faults=crash,crash-mysqld,freeze", "--seed=3"]);
+        demo.envs(
+            node.get_envs()
+                .flat_map(|(name, value)| Some((name, value?))),
         );
+        demo.args(["--", "node", "-e", program]);
+        report_with_code(&demo.output().unwrap(), 0);
     }
 }
 
 #[tokio::test]
 async fn crash_waits_for_a_rare_commit() {
     let sandbox = DemoSandbox::new(BINARY).await;
-    let program = r#"sql() { "$QUORATE" tool mysql -- --no-defaults -u "$MYSQL_USER" app -e "$1"; }
-        sql 'CREATE TABLE t (id SERIAL PRIMARY KEY); INSERT INTO t VALUES ()'; sleep 4; ! sql 'INSERT INTO t VALUES ()'"#;
-    let args = [
+    let program = "sql 'CREATE TABLE t (id SERIAL PRIMARY KEY); INSERT INTO t VALUES ()'; sleep 4; \
+                   ! sql 'INSERT INTO t VALUES ()'";
+    let options = [
         "--faults=crash",
+        "--warmup=2s",
         "--invariant=SELECT COUNT(*) = 2 FROM t",
-        "--",
-        "sh",
-        "-c",
-        program,
     ];
-    assert_eq!(sandbox.demo(&args).status().unwrap().code(), Some(0));
+    report_with_code(&run_shell(&sandbox, &options, program), 0);
+}
+
+#[tokio::test]
+async fn short_program_fails_the_cases_of_the_faults_that_it_missed() {
+    let sandbox = DemoSandbox::new(BINARY).await;
+    let options = ["--faults=freeze,crash", "--junit=result.xml"];
+    let program = "for _ in 1 2 3 4 5 6 7 8; do sql 'DO SLEEP(0.2)'; done";
+    let report = report_with_code(&run_shell(&sandbox, &options, program), 6);
+    assert!(report.contains("--repeat"), "{report}");
+    let xml = std::fs::read_to_string(sandbox.path().join("result.xml")).unwrap();
+    assert!(xml.contains(r#"tests="4" failures="1""#), "{xml}");
+}
+
+#[tokio::test]
+async fn test_suite_may_do_anything_with_its_account() {
+    let sandbox = DemoSandbox::new(BINARY).await;
+    let setup = format!("--setup={SQL}; sql 'CREATE TABLE t (id INT PRIMARY KEY)'");
+    let options = ["--faults=none", &setup];
+    let cleanup = r#"set -e; sql 'TABLE t'
+        for id in $(sql "SELECT id FROM information_schema.processlist WHERE user LIKE '%drill'"); do sql "KILL $id"; done
+        sql "SET GLOBAL autocommit = 0, GLOBAL require_secure_transport = 1"; sleep 1
+        sql "$(sql 'SHOW DATABASES' | grep -vxE 'mysql|sys|.*_schema' | sed 's/.*/DROP DATABASE &;/')""#;
+    report_with_code(&run_shell(&sandbox, &options, cleanup), 0);
+    let output = run_shell(
+        &sandbox,
+        &options,
+        "sql 'TRUNCATE mysql.quorate_drill'; sleep 1; sql 'TRUNCATE mysql.quorate_drill'",
+    );
+    assert!(report_with_code(&output, 3).contains("`TRUNCATE mysql"));
+}
+
+#[tokio::test]
+async fn mistakes_in_the_options_end_the_run_before_any_fault() {
+    let sandbox = DemoSandbox::new(BINARY).await;
+    let program = "touch started; while sleep 0.1; do sql 'DO 1'; done";
+    for (option, starts_program) in [
+        ("--setup=false", false),
+        ("--invariant=SELCT 1", false),
+        ("--invariant=SELECT 1, 1", false),
+        ("--invariant=SELECT n = 1 FROM misspelt", true),
+    ] {
+        let output = run_shell(&sandbox, &["--setup=true", option], program);
+        let report = report_with_code(&output, 1);
+        assert!(!report.contains("(primary)"), "{report}");
+        assert_eq!(sandbox.path().join("started").exists(), starts_program);
+    }
 }
 
 #[tokio::test]
@@ -126,8 +204,7 @@ async fn exit_code_names_the_cause() {
         ("exit 4", 3),
         ("kill -9 $(cat quorate-*/n2/quorate.pid)", 5),
     ] {
-        let status = sandbox.demo(&["--", "sh", "-c", program]).status().unwrap();
-        assert_eq!(status.code(), Some(code), "{program}");
+        report_with_code(&run_shell(&sandbox, &["--repeat"], program), code);
         assert_eq!(sandbox.leftovers().len(), usize::from(code == 5));
     }
 }
@@ -135,7 +212,7 @@ async fn exit_code_names_the_cause() {
 #[tokio::test]
 async fn signal_during_a_freeze_leaves_nothing_behind() {
     let sandbox = DemoSandbox::new(BINARY).await;
-    let program = r#"trap '' TERM; "$QUORATE" tool mysql -- --no-defaults -u "$MYSQL_USER" -e 'DO 1'; env -i sleep 600"#;
+    let program = r#"trap '' TERM; "$QUORATE" tool mysql -- --no-defaults -u "$MYSQL_USER" -e 'DO SLEEP(5)'; env -i sleep 600"#;
     for (signal, code) in [(Signal::INT, Some(130)), (Signal::KILL, None)] {
         let demo =
             RunningDemo::start(sandbox.demo(&["--faults=freeze", "--", "sh", "-c", program]));

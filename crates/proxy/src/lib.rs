@@ -75,7 +75,7 @@ pub use interruptions::{decode_cancelled, encode_cancelled};
 pub use login::FrontendConfig;
 pub use login::proxy_header::skip_proxy_header;
 pub use metrics::ProxyMetrics;
-pub use packets::disconnect::reject_connection;
+pub use packets::disconnect::{reject_connection, unknown_outcome_error};
 pub use session_directory::SessionConnection;
 pub use shared_requests::SharedRequests;
 pub use sql::split::local_views::{ServerDependentViewNames, ViewDefinition};

@@ -90,7 +90,7 @@ impl PortKind {
 ///
 /// With a program after `--`, starts a throwaway cluster on free ports instead, and injects faults until the program
 /// exits. The data is kept only with --dir. The exit code is 3 if the program failed, 4 if an invariant is broken, 5 if
-/// the cluster failed, and 6 if no fault met the program.
+/// the cluster failed, and 6 if a requested fault did not hit the primary while the program was working.
 #[derive(Debug, clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct DemoArgs {

@@ -2,6 +2,7 @@
 
 import os
 import time
+import uuid
 
 import pymysql
 
@@ -17,7 +18,7 @@ def connect() -> pymysql.Connection:
     )
 
 
-def deposit(request_id: int) -> None:
+def deposit(request_id: str) -> None:
     for _ in range(20):
         try:
             with connect() as connection, connection.cursor() as cursor:
@@ -32,6 +33,6 @@ def deposit(request_id: int) -> None:
     raise SystemExit(f"gave up on deposit {request_id}")
 
 
-for number in range(300):
-    deposit(number)
+for _ in range(300):
+    deposit(str(uuid.uuid4()))
     time.sleep(0.02)

@@ -1,3 +1,3 @@
 CREATE TABLE accounts (id INT PRIMARY KEY, balance INT NOT NULL);
 INSERT INTO accounts VALUES (1, 0);
-CREATE TABLE requests (id INT PRIMARY KEY);
+CREATE TABLE requests (id CHAR(36) PRIMARY KEY);

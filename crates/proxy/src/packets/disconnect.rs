@@ -7,7 +7,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
 use crate::packets::error_packet::{self, AutomaticRetry};
-use crate::packets::protocol_tracker::{ErrorPacketPlacement, ProtocolTracker};
+use crate::packets::protocol_tracker::{ErrorPacketPlacement, MARIADB_CLIENT, ProtocolTracker};
 
 /// How long to wait for a client to read the final error and close its connection.
 const FINAL_ERROR_TIMEOUT: Duration = Duration::from_secs(1);
@@ -43,6 +43,19 @@ pub(crate) const REPLICA_LOST: &str = "Quorate: the replica for this connection 
 /// Rejects a new connection by sending an error in place of the greeting, then closes it.
 pub async fn reject_connection(client: BoxIo, text: &str) {
     send_and_close(client, &error_packet::instead_of_greeting(text)).await;
+}
+
+/// Returns the error with which a port closes a session whose `query` may have committed, for a fault test to inject.
+/// A client whose handshake response, `login`, names MariaDB's library gets none.
+#[must_use]
+pub fn unknown_outcome_error(login: &[u8], query: &[u8], sequence: u8) -> Option<Vec<u8>> {
+    let retry = match query == error_packet::PDO_COMMIT {
+        true => AutomaticRetry::Harmless,
+        false => AutomaticRetry::Harmful,
+    };
+    let mut parts = login.windows(MARIADB_CLIENT.len());
+    let accepts_error = parts.all(|part| part != MARIADB_CLIENT);
+    accepts_error.then(|| error_packet::connection_lost(sequence, PRIMARY_LOST, retry))
 }
 
 /// Closes a session, first sending an error with this message if the protocol state allows it.

@@ -11,7 +11,7 @@ use crate::packets::response::{ExpectedPacket, MAX_PAYLOAD_LENGTH, requests_curs
 /// Client capabilities that make the session's packets unreadable to a proxy.
 const OPAQUE_CAPABILITIES: u32 = CLIENT_SSL | COMPRESSION;
 /// The connection attribute with which MariaDB Connector/C identifies itself in a login packet.
-const MARIADB_CLIENT: &[u8] = b"_client_name\x0alibmariadb";
+pub(crate) const MARIADB_CLIENT: &[u8] = b"_client_name\x0alibmariadb";
 
 /// How an error can be delivered to the client if its session has to be closed now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

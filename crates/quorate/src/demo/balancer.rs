@@ -1,13 +1,16 @@
 //! The demo's single address, which forwards each connection to a working node, as a load balancer would.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use anyhow::Context;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use quorate_net::{BoxIo, Listener, Net, TokioNet};
+use parking_lot::Mutex;
+use quorate_mysql_wire::{ConnectError, ConnectOptions, Connection};
+use quorate_net::{BoxIo, Endpoint, Listener, Net, TokioNet};
 use quorate_standalone_proxy::StandaloneProxy;
 use tokio::io::{AsyncWriteExt, copy_bidirectional};
 use tokio::sync::watch;
@@ -25,6 +28,7 @@ const GREETING_WAIT: Duration = Duration::from_millis(300);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// The sessions of a frozen node are closed after this time, as with the manual's HAProxy configuration.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
+const ER_SERVER_SHUTDOWN: u16 = 1053;
 
 #[derive(Clone)]
 pub(super) struct Balancer {
@@ -33,6 +37,9 @@ pub(super) struct Balancer {
     proxy: Arc<OnceLock<StandaloneProxy>>,
     faults: Arc<BTreeMap<u16, watch::Sender<Option<NodeFault>>>>,
     traffic: Arc<OnceLock<Arc<Traffic>>>,
+    login: Arc<OnceLock<ConnectOptions>>,
+    /// The nodes that have got the password of `login` since their last fault.
+    informed: Arc<Mutex<BTreeSet<u16>>>,
 }
 
 /// A connection to a node's read-write port, of which only the first packet has been read.
@@ -54,6 +61,8 @@ impl Balancer {
             faults: Arc::new(faults.collect()),
             traffic: Arc::default(),
             proxy: Arc::default(),
+            login: Arc::default(),
+            informed: Arc::default(),
         };
         let (handle, mut order) = (balancer.clone(), ids.to_vec());
         tokio::spawn(async move {
@@ -81,8 +90,55 @@ impl Balancer {
         let _ = self.traffic.set(traffic);
     }
 
+    /// Sends the password of `login` to every port, now and before the first connection after a fault. A driver that
+    /// never sends its password on plain TCP, such as mysql2 for Node.js, can log in only where it is cached.
+    pub(super) async fn share_password(&self, login: &ConnectOptions) -> anyhow::Result<()> {
+        let _ = self.login.set(ConnectOptions {
+            database: None,
+            ..login.clone()
+        });
+        let routes = self.faults.keys();
+        for node in routes.filter(|id| **id != PROXY || self.proxy.get().is_some()) {
+            let sent = async { timeout(CONNECT_TIMEOUT, self.send_password(*node)).await? };
+            sent.await
+                .with_context(|| format!("failed to log in at {}", self.endpoint(*node)))?;
+        }
+        Ok(())
+    }
+
+    async fn send_password(&self, node: u16) -> io::Result<()> {
+        let login = self.login.get();
+        let Some(login) = login.filter(|_| !self.informed.lock().contains(&node)) else {
+            return Ok(());
+        };
+        let io = TokioNet.connect(&self.endpoint(node)).await?;
+        match Box::pin(Connection::connect(io, login)).await {
+            Ok(connection) => drop(connection.close().await),
+            // The user may have changed the account.
+            Err(ConnectError::Server(error)) if error.code != ER_SERVER_SHUTDOWN => {}
+            Err(error) => return Err(io::Error::other(error)),
+        }
+        self.informed.lock().insert(node);
+        Ok(())
+    }
+
+    fn endpoint(&self, node: u16) -> Endpoint {
+        match self.proxy.get() {
+            Some(proxy) if node == PROXY => proxy.read_write.clone(),
+            _ => NodePorts::for_node(self.base, node).endpoint(PortKind::ReadWrite),
+        }
+    }
+
+    /// Returns the read-write port of a node without a fault, for sessions that the balancer must not record.
+    pub(super) fn working_node(&self) -> Endpoint {
+        let mut nodes = self.faults.iter();
+        let working = nodes.find(|(id, fault)| **id != PROXY && fault.borrow().is_none());
+        self.endpoint(working.map_or(1, |(id, _)| *id))
+    }
+
     /// Records the current fault of a node, and returns the previous one.
     pub(super) fn set_fault(&self, id: u16, fault: Option<NodeFault>) -> Option<NodeFault> {
+        self.informed.lock().remove(&id);
         self.faults.get(&id)?.send_replace(fault)
     }
 
@@ -147,11 +203,8 @@ impl Balancer {
     }
 
     async fn connect_to(&self, node: u16) -> io::Result<Backend> {
-        let endpoint = match self.proxy.get() {
-            Some(proxy) => proxy.read_write.clone(),
-            None => NodePorts::for_node(self.base, node).endpoint(PortKind::ReadWrite),
-        };
-        let mut io = TokioNet.connect(&endpoint).await?;
+        self.send_password(node).await?;
+        let mut io = TokioNet.connect(&self.endpoint(node)).await?;
         let greeting = RawPacket::read(&mut io).await?;
         Ok(Backend { node, io, greeting })
     }

@@ -4,6 +4,7 @@
 //! closes. It recognizes the demo's processes by an environment variable that they inherit, because nodes and servers
 //! leave their process group.
 
+use std::cell::RefCell;
 use std::io::{ErrorKind, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -38,7 +39,7 @@ pub(super) struct CleanupPlan {
 
 /// The demo's handle of the second process. Dropping it executes the plan, and waits for that.
 pub(super) struct Cleanup {
-    plan: CleanupPlan,
+    plan: RefCell<CleanupPlan>,
     process: Child,
 }
 
@@ -59,19 +60,22 @@ impl Cleanup {
             program_group: None,
             deletes_dir: false,
         };
-        let mut cleanup = Self { plan, process };
+        let plan = RefCell::new(plan);
+        let cleanup = Self { plan, process };
         cleanup.update(|_| {});
         Ok(cleanup)
     }
 
     /// Returns the name and the value of the variable that each process of the demo must have.
     pub(super) fn marker(&self) -> (&'static str, String) {
-        (MARKER_VARIABLE, self.plan.marker.clone())
+        (MARKER_VARIABLE, self.plan.borrow().marker.clone())
     }
 
-    pub(super) fn update(&mut self, change: impl FnOnce(&mut CleanupPlan)) {
-        change(&mut self.plan);
-        if let (Some(pipe), Ok(line)) = (&mut self.process.stdin, serde_json::to_string(&self.plan))
+    pub(super) fn update(&self, change: impl FnOnce(&mut CleanupPlan)) {
+        let plan = &mut *self.plan.borrow_mut();
+        change(plan);
+        if let (Some(mut pipe), Ok(line)) =
+            (self.process.stdin.as_ref(), serde_json::to_string(plan))
             && let Err(error) = writeln!(pipe, "{line}")
         {
             eprintln!(

@@ -1,12 +1,14 @@
 //! A running demo cluster: starts it, and breaks and heals its nodes.
 
+use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use quorate_config::Config;
-use quorate_mysql_wire::{ConnectOptions, Connection};
+use quorate_mysql_wire::{ClientTls, ConnectOptions, Connection};
 use quorate_mysqld::MysqlInstallation;
-use quorate_net::{Endpoint, Net, TokioNet};
+use quorate_net::{ApplicationPortTls, Endpoint, Net, TokioNet};
+use quorate_types::Secret;
 use rustix::process::Signal;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -32,10 +34,11 @@ pub(super) struct DemoCluster {
     /// Whether `./mysql` has a client to run.
     pub(super) has_client: bool,
     pub(super) balancer: Balancer,
+    pub(super) tls: ApplicationPortTls,
     network: DemoNetwork,
     pub(super) nodes: DemoNodes,
     /// Declared last, so that it is dropped after the nodes.
-    pub(super) cleanup: Cleanup,
+    pub(super) cleanup: Rc<Cleanup>,
 }
 
 impl DemoCluster {
@@ -54,6 +57,9 @@ impl DemoCluster {
         if args.proxy {
             balancer.use_proxy(super::proxy::start(&dir, base_port, &ids).await?);
         }
+        let file = |name| dir.path().join(name);
+        let tls =
+            ApplicationPortTls::load(&file("applications.pem"), &file("applications-key.pem"))?;
         let has_client = scripts::write(dir.path(), balancer.port, mysql)?;
         println!("Starting {} nodes in {}", ids.len(), dir.path().display());
         let mut nodes = DemoNodes::new(cleanup.marker());
@@ -66,10 +72,26 @@ impl DemoCluster {
             ids,
             has_client,
             balancer,
+            tls,
             network,
             nodes,
-            cleanup,
+            cleanup: Rc::new(cleanup),
         })
+    }
+
+    /// Returns the options for a login with TLS.
+    pub(super) fn login(&self, user: &str, password: &str, database: &str) -> ConnectOptions {
+        let (config, server_name) = self.tls.backend_client_config();
+        ConnectOptions {
+            user: user.to_owned(),
+            password: Secret::new(password.to_owned()),
+            database: Some(database.to_owned()),
+            tls: Some(ClientTls {
+                config,
+                server_name,
+            }),
+            ..ConnectOptions::default()
+        }
     }
 
     pub(super) async fn statuses(&self) -> NodeStatuses {

@@ -71,6 +71,8 @@ impl InteractiveDemo {
             .create_account(primary, "drill", scripts::DRILL_PASSWORD)
             .await?;
         cluster.create_account(primary, "app", "app").await?;
+        let login = cluster.login("app", "app", "app");
+        cluster.balancer.share_password(&login).await?;
         if args.load {
             light_load::start(cluster);
         }

@@ -9,11 +9,13 @@ const HEADER_BYTES: usize = 4;
 const PAYLOAD_BYTES_MAX: usize = 0xff_ffff;
 const CLIENT_SSL: u16 = 1 << 11;
 const SERVER_STATUS_IN_TRANS: u8 = 1;
+const SERVER_MORE_RESULTS_EXISTS: u8 = 8;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct OkResponse {
     pub(super) has_changed_rows: bool,
     pub(super) is_in_transaction: bool,
+    pub(super) has_more_results: bool,
 }
 
 /// A header and its payload of at most 16 MiB.
@@ -27,6 +29,14 @@ impl RawPacket {
         bytes[..HEADER_BYTES].copy_from_slice(&header.to_le_bytes());
         from.read_exact(&mut bytes[HEADER_BYTES..]).await?;
         Ok(Self(bytes))
+    }
+
+    pub(super) fn from_bytes(bytes: Vec<u8>) -> Option<Self> {
+        (bytes.len() >= HEADER_BYTES).then_some(Self(bytes))
+    }
+
+    pub(super) fn sequence(&self) -> u8 {
+        self.0[HEADER_BYTES - 1]
     }
 
     pub(super) fn bytes(&self) -> &[u8] {
@@ -54,7 +64,13 @@ impl RawPacket {
         self.payload()
             .first()
             .copied()
-            .filter(|_| self.0[HEADER_BYTES - 1] == 0)
+            .filter(|_| self.sequence() == 0)
+    }
+
+    /// Returns the text of a command, without the empty list of query attributes that some clients send.
+    pub(super) fn query(&self) -> &[u8] {
+        let text = self.payload().get(1..).unwrap_or_default();
+        text.strip_prefix(&[0, 1]).unwrap_or(text)
     }
 
     /// Parses the first packet of the response to a statement.
@@ -64,6 +80,7 @@ impl RawPacket {
         Some(OkResponse {
             has_changed_rows: rows[0] != 0,
             is_in_transaction: status & SERVER_STATUS_IN_TRANS != 0,
+            has_more_results: status & SERVER_MORE_RESULTS_EXISTS != 0,
         })
     }
 
@@ -95,6 +112,7 @@ mod tests {
         let expected = OkResponse {
             has_changed_rows: true,
             is_in_transaction: true,
+            has_more_results: false,
         };
         assert_eq!(RawPacket(bytes.to_vec()).ok(), Some(expected));
         for len in HEADER_BYTES..bytes.len() {

@@ -3,113 +3,63 @@
 //! Heartbeat clients on all nodes measure the write pauses, and show that the cluster has lost no commit.
 
 mod application;
+mod args;
+mod coverage;
 mod injector;
+mod invariants;
 mod result;
 mod schedule;
 
-use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::cell::RefCell;
+use std::future::pending;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use application::{Program, TestAccount};
+pub(super) use args::TestRunArgs;
 use futures_util::future::join_all;
 use injector::FaultInjector;
+use invariants::InvariantChecker;
 use quorate_client::output::interrupt::InterruptListener;
-use quorate_client::output::time::parse_duration_arg;
+use quorate_config::Secrets;
 use quorate_mysqld::MysqlInstallation;
-use quorate_net::{ApplicationPortTls, Listener};
-use quorate_types::{Secret, SplitMix64};
+use quorate_net::Listener;
+use quorate_types::SplitMix64;
 pub(crate) use result::RunFailure;
-use result::RunResult;
-use schedule::FaultKind;
-use tokio::time::Instant;
+use result::{COMPLETION_CHECK, RunResult};
+use tokio::time::{Instant, sleep};
 
 use super::balancer::Balancer;
 use super::cleanup::Cleanup;
 use super::cluster::DemoCluster;
 use super::dir::DemoDir;
-use super::traffic::{CriticalPoint, Traffic};
-use super::{DemoArgs, NodePorts, PortKind, ensure_ports_free, listen_on, report, scripts};
+use super::traffic::Traffic;
+use super::{DemoArgs, NodePorts, PortKind, ensure_ports_free, listen_on, report};
 use crate::machine::heartbeat::{HeartbeatDatabase, HeartbeatRecorder, run_heartbeat};
 
 /// The pause of each node's heartbeat client, which limits the precision of the write pauses.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(80);
+/// Like the heartbeat table in the database `mysql`, an account of this name survives the cleanup of a test suite.
+const HEARTBEAT_USER: &str = "mysql.quorate_drill";
+const FIRST_USE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const CLUSTER_CHECK: &str = "the cluster recovers and loses no commit";
 
-#[derive(Debug, clap::Args)]
-#[command(next_help_heading = "Testing a program")]
-pub(super) struct TestRunArgs {
-    /// The faults to inject while the program runs, separated by commas.
-    #[arg(
-        long,
-        value_enum,
-        value_delimiter = ',',
-        default_value = "partition,crash,freeze",
-        requires = "program"
-    )]
-    faults: Vec<FaultKind>,
-    /// Fixes the order, the delays and the durations of the faults.
-    #[arg(long, default_value_t = 1, requires = "program")]
-    seed: u64,
-    /// Load this SQL file into the database `app` first. Can be repeated.
-    #[arg(long, value_name = "FILE", requires = "program")]
-    schema: Vec<PathBuf>,
-    /// A query that must return 1 at the end, such as `SELECT SUM(balance) = 100 FROM accounts`. Can be repeated.
-    #[arg(long, value_name = "SQL", requires = "program")]
-    invariant: Vec<String>,
-    /// Inject no fault for this long after the program's first connection, for example while it migrates its schema.
-    #[arg(long, value_name = "TIME", value_parser = parse_duration_arg, requires = "program")]
-    warmup: Option<Duration>,
-    /// Also write the result to this file, as JUnit XML.
-    #[arg(long, value_name = "FILE", requires = "program")]
-    junit: Option<PathBuf>,
-    /// The program and its arguments, after `--`. It gets the address in DATABASE_URL and the MYSQL_* variables.
-    #[arg(last = true, conflicts_with_all = ["base_port", "load"])]
-    pub(super) program: Vec<OsString>,
+/// The reason why a run ended before all of its checks.
+enum RunAbort {
+    Interrupted,
+    /// The user's files, commands or program could not be run.
+    Setup(anyhow::Error),
+    ClusterStart(anyhow::Error),
+    Cluster(anyhow::Error),
 }
 
-impl TestRunArgs {
-    /// Finds the mistakes that need no cluster.
-    fn validate(&self) -> anyhow::Result<()> {
-        let name = &self.program[0];
-        ensure!(
-            scripts::is_installed(name) || Path::new(name).is_file(),
-            "found no program `{}`; for a shell command, write `-- sh -c '…'`",
-            name.display()
-        );
-        for file in &self.schema {
-            file.metadata()
-                .with_context(|| format!("failed to read {}", file.display()))?;
-        }
-        // This also keeps the result of an earlier run from passing for that of a killed one.
-        let mut unfinished = RunResult::default();
-        unfinished.check(
-            "the run completes",
-            RunFailure::Setup,
-            Err(anyhow!("it ended without a result")),
-        );
-        self.write_junit(&unfinished)
-    }
-
-    fn write_junit(&self, result: &RunResult) -> anyhow::Result<()> {
-        let Some(file) = &self.junit else {
-            return Ok(());
-        };
-        let created = file.parent().map_or(Ok(()), std::fs::create_dir_all);
-        created
-            .and_then(|()| std::fs::write(file, result.to_junit(self.seed)))
-            .with_context(|| format!("failed to write {}", file.display()))
-    }
-}
-
+/// The state that the program's runs and the faults share.
 struct TestRun<'a> {
     args: &'a TestRunArgs,
-    cluster: DemoCluster,
     traffic: Arc<Traffic>,
-    program: Option<Program>,
-    result: RunResult,
+    result: RefCell<RunResult>,
 }
 
 pub(super) async fn run(mut args: DemoArgs) -> anyhow::Result<()> {
@@ -120,38 +70,31 @@ pub(super) async fn run(mut args: DemoArgs) -> anyhow::Result<()> {
     args.test.validate()?;
     let mysql = args.find_mysql().await?;
     let mut interrupt = InterruptListener::new()?;
-    let cluster = start_cluster(&mut args, &mysql).await?;
-    let file = |name| cluster.dir.path().join(name);
-    let tls = ApplicationPortTls::load(&file("applications.pem"), &file("applications-key.pem"))?;
-    let traffic = Arc::new(Traffic::new(tls));
-    cluster.balancer.observe(traffic.clone());
-    let mut run = TestRun {
+    let mut cluster = start_cluster(&mut args, &mysql).await?;
+    let run = TestRun {
         args: &args.test,
-        cluster,
-        traffic,
-        program: None,
-        result: RunResult::default(),
+        traffic: Arc::new(Traffic::new(cluster.tls.clone())),
+        result: RefCell::default(),
     };
-    let (failure, ended) = tokio::select! {
+    cluster.balancer.observe(run.traffic.clone());
+    let mut program = None;
+    let ended = tokio::select! {
         biased;
-        () = interrupt.recv() => (RunFailure::Interrupted, Err(anyhow!("it was stopped by a signal"))),
-        ended = Box::pin(run.execute(args.mysqld.as_deref())) => (RunFailure::Setup, ended),
+        () = interrupt.recv() => Err(RunAbort::Interrupted),
+        ended = Box::pin(run.execute(&mut cluster, &mut program, args.mysqld.as_deref())) => ended,
     };
-    let TestRun {
-        mut cluster,
-        mut result,
-        ..
-    } = run;
-    if ended.is_err() {
-        result.check("the run completes", failure, ended);
+    if let Some(program) = &mut program {
+        program.stop().await;
     }
-    if let Some(program) = &mut run.program {
-        program.stop(&mut cluster).await;
+    let keeps_logs = matches!(ended, Err(RunAbort::ClusterStart(_) | RunAbort::Cluster(_)));
+    if let Err(abort) = ended {
+        run.record_abort(abort);
     }
+    let mut result = run.result.into_inner();
     result.end_period(run.traffic.take_summary());
     let written = args.test.write_junit(&result);
     print!("\n{}", result.to_text(args.test.seed));
-    if result.failure() == Some(RunFailure::Cluster) || args.dir.is_some() {
+    if keeps_logs || args.dir.is_some() {
         cluster.cleanup.update(|plan| plan.deletes_dir = false);
         println!(
             "The logs and the data are kept in {}",
@@ -184,7 +127,7 @@ async fn start_cluster(
     );
     let listener = claim_ports(&args.ids(), &dir).await?;
     args.base_port = listener.local.port().unwrap_or_default();
-    let mut cleanup = Cleanup::start(dir.path(), args.base_port)?;
+    let cleanup = Cleanup::start(dir.path(), args.base_port)?;
     cleanup.update(|plan| plan.deletes_dir = args.dir.is_none());
     let balancer = Balancer::start(listener, args.base_port, &args.ids());
     DemoCluster::start(args, dir, mysql, balancer, cleanup).await
@@ -205,93 +148,78 @@ async fn claim_ports(ids: &[u16], dir: &DemoDir) -> anyhow::Result<Listener> {
     bail!("found no free ports between 20000 and 29999")
 }
 
+/// Waits for the cluster, and creates the program's account and the heartbeat table. Returns a client of that table for each node.
+async fn prepare_cluster(
+    cluster: &mut DemoCluster,
+) -> anyhow::Result<(TestAccount, Vec<HeartbeatDatabase>)> {
+    let primary = cluster
+        .wait_until_healthy(report::settled_primary, None)
+        .await?;
+    let secret = Secrets::generate()?.control;
+    let password = secret.expose();
+    let statements = [
+        format!("CREATE USER '{HEARTBEAT_USER}' IDENTIFIED BY '{password}'"),
+        format!("GRANT ALL ON mysql.quorate_drill TO '{HEARTBEAT_USER}'"),
+        // The program may set `init_connect`, or use up the connections.
+        format!("GRANT CONNECTION_ADMIN ON *.* TO '{HEARTBEAT_USER}'"),
+    ];
+    cluster.execute_as_root(primary, &statements).await?;
+    let login = cluster.login(HEARTBEAT_USER, password, "mysql");
+    let database = |id: &u16| {
+        let ports = NodePorts::for_node(cluster.base_port, *id);
+        HeartbeatDatabase::with_login(ports.endpoint(PortKind::ReadWrite), login.clone())
+    };
+    let databases: Vec<_> = cluster.ids.iter().map(database).collect();
+    databases[0].set_up_table().await?;
+    Ok((TestAccount::create(cluster, primary).await?, databases))
+}
+
 impl TestRun<'_> {
-    /// Records the checks in the result. An error means that the user's files or program could not be run.
-    async fn execute(&mut self, mysqld: Option<&Path>) -> anyhow::Result<()> {
-        let database = |id: &u16| {
-            let endpoint =
-                NodePorts::for_node(self.cluster.base_port, *id).endpoint(PortKind::ReadWrite);
-            HeartbeatDatabase::new(
-                endpoint,
-                "drill",
-                Secret::new(scripts::DRILL_PASSWORD.to_owned()),
-                "drill",
-            )
+    /// Records the checks in the result. `program` holds the user's program while that runs.
+    async fn execute(
+        &self,
+        cluster: &mut DemoCluster,
+        program: &mut Option<Program>,
+        mysqld: Option<&Path>,
+    ) -> Result<(), RunAbort> {
+        let prepared = prepare_cluster(cluster).await;
+        let (account, databases) = prepared.map_err(RunAbort::ClusterStart)?;
+        let invariants = InvariantChecker {
+            queries: &self.args.invariant,
+            balancer: cluster.balancer.clone(),
+            login: account.login.clone(),
         };
-        let databases: Vec<_> = self.cluster.ids.iter().map(database).collect();
-        let account = match self.set_up(&databases[0]).await {
-            Ok(account) => account,
-            Err(error) => {
-                self.result
-                    .check("the cluster starts", RunFailure::Cluster, Err(error));
-                return Ok(());
+        let setup = async {
+            for file in &self.args.schema {
+                account.load_schema(cluster, mysqld, file).await?;
             }
+            for command in &self.args.setup {
+                account.run_setup(command).await?;
+            }
+            invariants.validate().await
         };
-        for file in &self.args.schema {
-            account.load_schema(&self.cluster, mysqld, file).await?;
-        }
+        setup.await.map_err(RunAbort::Setup)?;
+        self.traffic.forget_setup();
         println!(
             "Starting the program, with the database at 127.0.0.1:{}",
-            self.cluster.balancer.port
+            cluster.balancer.port
         );
-        let program = account.start_program(&mut self.cluster, &self.args.program)?;
-        let survived = self.run_under_faults(program, &databases).await;
-        let has_survived = survived.is_ok();
-        self.result
-            .check(CLUSTER_CHECK, RunFailure::Cluster, survived);
-        if has_survived {
-            self.check_coverage();
-            self.check_invariants(&account).await;
-        }
-        Ok(())
-    }
-
-    async fn set_up(&mut self, heartbeats: &HeartbeatDatabase) -> anyhow::Result<TestAccount> {
-        let primary = self
-            .cluster
-            .wait_until_healthy(report::settled_primary, None)
-            .await?;
-        self.cluster
-            .create_account(primary, "drill", scripts::DRILL_PASSWORD)
-            .await?;
-        let account = TestAccount::create(&self.cluster, primary).await?;
-        heartbeats.set_up_table().await?;
-        Ok(account)
-    }
-
-    /// An error is a failure of the cluster.
-    async fn run_under_faults(
-        &mut self,
-        program: Program,
-        databases: &[HeartbeatDatabase],
-    ) -> anyhow::Result<()> {
-        let (args, program, heartbeats) = (
-            self.args,
-            self.program.insert(program),
-            HeartbeatRecorder::default(),
-        );
+        let (heartbeats, started_at) = (HeartbeatRecorder::default(), Instant::now());
         let mut injector = FaultInjector {
-            cluster: &mut self.cluster,
+            cluster,
             traffic: &self.traffic,
             heartbeats: &heartbeats,
-            result: &mut self.result,
-            started_at: Instant::now(),
-            unaffected_requests: None,
+            result: &self.result,
+            started_at,
         };
-        let run = async {
-            let plan = schedule::plan(&args.faults, args.seed);
-            let status = tokio::select! {
+        let test = async {
+            tokio::select! {
                 biased;
-                status = program.wait() => status?,
-                failed = injector.run(args.warmup.unwrap_or_default(), plan) => return failed,
-            };
-            injector.result.program_time = Some(injector.started_at.elapsed());
-            let exited = status.success().then_some(()).context(status);
-            injector
-                .result
-                .check("the program succeeds", RunFailure::Program, exited);
-            program.stop(injector.cluster).await;
-            injector.recover().await
+                ended = self.run_program(&account, &invariants, program) => ended.map_err(RunAbort::Setup)?,
+                ended = self.inject_faults(&mut injector, &invariants) => ended?,
+            }
+            self.result.borrow_mut().program_time = Some(started_at.elapsed());
+            injector.recover().await.map_err(RunAbort::Cluster)
         };
         let clients = databases
             .iter()
@@ -299,62 +227,124 @@ impl TestRun<'_> {
         tokio::select! {
             biased;
             _ = join_all(clients) => {}
-            result = run => result?,
+            ended = test => ended?,
         }
-        let lost = databases[0].count_lost(&heartbeats).await?;
-        ensure!(lost == 0, "{lost} acknowledged commits were lost");
-        databases[0].drop_table().await
+        let commits = async {
+            let lost = databases[0].count_lost(&heartbeats).await?;
+            ensure!(lost == 0, "{lost} acknowledged commits were lost");
+            databases[0].drop_table().await
+        };
+        commits.await.map_err(RunAbort::Cluster)?;
+        self.check(CLUSTER_CHECK, RunFailure::Cluster, Ok(()));
+        self.check_coverage();
+        self.check_invariants(&invariants).await;
+        Ok(())
     }
 
-    fn check_coverage(&mut self) {
-        let has_met = |kind: &&FaultKind| {
-            self.result
-                .faults
-                .iter()
-                .any(|fault| fault.planned.kind == **kind && fault.met_program == Some(true))
-        };
-        let (met, missed): (Vec<&FaultKind>, Vec<_>) = self.args.faults.iter().partition(has_met);
-        let result = if self.traffic.requests_begun() == 0 {
-            Err(anyhow!(
-                "the program never connected; let it use DATABASE_URL or the MYSQL_* variables"
-            ))
-        } else if met.is_empty() {
-            Err(anyhow!(
-                "the program was too short, or idle; let it repeat its work"
-            ))
-        } else {
-            let has_hit_commit = self
-                .result
-                .faults
-                .iter()
-                .any(|fault| fault.hit_point && fault.planned.point == CriticalPoint::Commit);
-            if met.contains(&&FaultKind::Crash) && !has_hit_commit {
-                eprintln!(
-                    "quorate: no fault hit a commit, so unsafe retries may remain; let the program write more often"
-                );
-            }
-            for kind in missed {
-                eprintln!(
-                    "quorate: no {} met the program; let it run longer, or try more seeds",
-                    kind.name()
-                );
-            }
-            Ok(())
-        };
-        self.result
-            .check("a fault meets the program", RunFailure::NoFault, result);
+    fn check(&self, name: &str, failure: RunFailure, result: anyhow::Result<()>) {
+        self.result.borrow_mut().check(name, failure, result);
     }
 
-    async fn check_invariants(&mut self, account: &TestAccount) {
-        for query in &self.args.invariant {
-            let (failure, result) = match account.check_invariant(&self.cluster, query).await {
-                Ok(holds) => (
-                    RunFailure::Invariant,
-                    holds.then_some(()).context("the query did not return 1"),
-                ),
+    /// Runs the program once, or with `--repeat` until it is tested or has failed.
+    async fn run_program(
+        &self,
+        account: &TestAccount,
+        invariants: &InvariantChecker<'_>,
+        program: &mut Option<Program>,
+    ) -> anyhow::Result<()> {
+        let needs_another_run = || {
+            let (faults, counts) = (&self.result.borrow().faults, self.traffic.counts());
+            let mut kinds = self.args.fault_kinds().into_iter();
+            kinds.any(|kind| coverage::needs_another_run(kind, faults, counts))
+        };
+        let status = loop {
+            let statements_before = self.traffic.counts().statements;
+            let program = program.insert(account.start_program(&self.args.program)?);
+            self.result.borrow_mut().runs += 1;
+            let status = program.wait().await?;
+            program.stop().await;
+            // The next run could erase the evidence of a broken invariant.
+            let repeats = self.args.repeat
+                && status.success()
+                && self.traffic.counts().statements > statements_before
+                && needs_another_run()
+                && invariants.all_hold().await;
+            if !repeats {
+                break status;
+            }
+        };
+        let exited = status.success().then_some(()).context(status);
+        self.check("the program succeeds", RunFailure::Program, exited);
+        Ok(())
+    }
+
+    /// Ends only with an error.
+    async fn inject_faults(
+        &self,
+        injector: &mut FaultInjector<'_>,
+        invariants: &InvariantChecker<'_>,
+    ) -> Result<(), RunAbort> {
+        let (args, kinds) = (self.args, self.args.fault_kinds());
+        if !kinds.is_empty() {
+            while self.traffic.counts().requests == 0 {
+                sleep(FIRST_USE_POLL_INTERVAL).await;
+            }
+            sleep(args.warmup.unwrap_or_default()).await;
+            // Without these options, the program itself creates its tables, at any time.
+            if !args.schema.is_empty() || !args.setup.is_empty() {
+                let created = invariants.wait_for_objects().await;
+                created.map_err(RunAbort::Setup)?;
+            }
+            let ended = injector.run(&kinds, args.seed).await;
+            ended.map_err(RunAbort::Cluster)?;
+        }
+        pending().await
+    }
+
+    fn check_coverage(&self) {
+        let counts = self.traffic.counts();
+        for kind in self.args.fault_kinds() {
+            let tested = coverage::check(kind, &self.result.borrow().faults, counts);
+            let name = format!("{} hits the primary while the program works", kind.name());
+            self.check(&name, RunFailure::NoFault, tested.map_err(Into::into));
+        }
+        if counts.statements == 0 && self.args.fault_kinds().is_empty() {
+            eprintln!("quorate: the program sent no statement to the cluster");
+        }
+    }
+
+    async fn check_invariants(&self, invariants: &InvariantChecker<'_>) {
+        for query in invariants.queries {
+            let (failure, result) = match invariants.find_violation(query).await {
+                Ok(None) => (RunFailure::Invariant, Ok(())),
+                Ok(Some(violation)) => (RunFailure::Invariant, Err(anyhow!(violation))),
                 Err(error) => (RunFailure::Setup, Err(error)),
             };
-            self.result.check(query, failure, result);
+            self.check(query, failure, result);
         }
+    }
+
+    fn record_abort(&self, abort: RunAbort) {
+        let statements = Vec::from_iter(self.traffic.server_wide_statements());
+        let (name, failure, error) = match abort {
+            RunAbort::Interrupted => {
+                let error = anyhow!("it was stopped by a signal");
+                (COMPLETION_CHECK, RunFailure::Interrupted, error)
+            }
+            RunAbort::Setup(error) => (COMPLETION_CHECK, RunFailure::Setup, error),
+            RunAbort::ClusterStart(error) => ("the cluster starts", RunFailure::Cluster, error),
+            RunAbort::Cluster(error) if statements.is_empty() => {
+                (CLUSTER_CHECK, RunFailure::Cluster, error)
+            }
+            RunAbort::Cluster(error) => {
+                let cause = format!(
+                    "it sent `{} …`, which can affect all sessions. Try again without that. The result was",
+                    statements.join(" …`, `")
+                );
+                let name = "the program does not disturb the servers";
+                (name, RunFailure::Program, error.context(cause))
+            }
+        };
+        self.check(name, failure, Err(error));
     }
 }

@@ -1,8 +1,9 @@
 //! Tracks a program's sessions in the balancer, so that a fault can be timed by their state.
 
+mod server_wide;
 mod session;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -14,14 +15,19 @@ pub(super) use session::ObservedSession;
 
 /// A node counts as used by the program for this long after a request.
 const RECENT_USE: Duration = Duration::from_secs(1);
+const SERVER_WIDE_STATEMENTS_MAX: usize = 8;
 
 /// A point in a session at which a fault is hard on an application.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum CriticalPoint {
     /// A write has been committed, and its client does not have the response yet.
-    Commit,
-    /// A transaction has changed rows, and is still open.
-    Transaction,
+    AfterCommit,
+    /// The client has sent the `COMMIT` of a transaction that has changed rows.
+    BeforeCommit,
+    /// The client has sent a further statement of such a transaction.
+    InTransaction,
+    /// The client has sent any statement.
+    Statement,
 }
 
 /// A failure that a client of the program saw.
@@ -46,28 +52,42 @@ pub(super) struct TrafficSummary {
     pub(super) failures: BTreeMap<ClientFailure, (u64, String)>,
 }
 
-/// A response that a session withholds from its client until this is dropped.
-pub(super) struct HeldResponse {
-    pub(super) node: u16,
-    _release: oneshot::Sender<()>,
+/// The program's work since its start.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct TrafficCounts {
+    /// Logins and commands of any kind.
+    pub(super) requests: u64,
+    pub(super) statements: u64,
+    pub(super) commits: u64,
+}
+
+/// A request or a response that a session holds back. Dropping this lets it pass.
+pub(super) struct HeldPacket(oneshot::Sender<()>);
+
+impl HeldPacket {
+    /// Closes the session instead of delivering the response to its commit.
+    pub(super) fn lose(self) {
+        // The session may have ended with its node.
+        let _ = self.0.send(());
+    }
 }
 
 struct Trap {
     point: CriticalPoint,
     /// The node to which the session must be connected.
     node: Option<u16>,
-    caught: oneshot::Sender<HeldResponse>,
+    caught: oneshot::Sender<HeldPacket>,
 }
 
 #[derive(Default)]
 struct TrafficState {
     summary: TrafficSummary,
-    /// The number of requests that have begun, and that have ended. A login counts as one.
-    begun: u64,
-    ended: u64,
+    counts: TrafficCounts,
+    running_statements: u64,
+    reached: BTreeSet<CriticalPoint>,
     last_use: BTreeMap<u16, Instant>,
     trap: Option<Trap>,
-    has_committed: bool,
+    server_wide_statements: BTreeSet<String>,
 }
 
 pub(super) struct Traffic {
@@ -84,16 +104,27 @@ impl Traffic {
         }
     }
 
-    pub(super) fn requests_begun(&self) -> u64 {
-        self.state.lock().begun
+    /// Keeps the work of the setup commands from counting as the program's.
+    pub(super) fn forget_setup(&self) {
+        let state = &mut *self.state.lock();
+        (state.summary, state.counts, state.reached) = Default::default();
     }
 
-    pub(super) fn requests_ended(&self) -> u64 {
-        self.state.lock().ended
+    pub(super) fn counts(&self) -> TrafficCounts {
+        self.state.lock().counts
     }
 
-    pub(super) fn has_committed(&self) -> bool {
-        self.state.lock().has_committed
+    pub(super) fn has_reached(&self, point: CriticalPoint) -> bool {
+        self.state.lock().reached.contains(&point)
+    }
+
+    pub(super) fn is_running_statement(&self) -> bool {
+        self.state.lock().running_statements > 0
+    }
+
+    /// Returns the first words of some statements with which the program may have disturbed the servers.
+    pub(super) fn server_wide_statements(&self) -> BTreeSet<String> {
+        self.state.lock().server_wide_statements.clone()
     }
 
     pub(super) fn take_summary(&self) -> TrafficSummary {
@@ -115,7 +146,7 @@ impl Traffic {
         &self,
         point: CriticalPoint,
         node: Option<u16>,
-    ) -> oneshot::Receiver<HeldResponse> {
+    ) -> oneshot::Receiver<HeldPacket> {
         let (caught, receiver) = oneshot::channel();
         self.state.lock().trap = Some(Trap {
             point,
@@ -125,23 +156,29 @@ impl Traffic {
         receiver
     }
 
-    /// Returns the signal for which a session must wait, if the trap catches it.
+    /// Returns the signal for which a session must wait, if the trap catches it. A value means that the packet is lost.
     fn enter_trap(&self, point: CriticalPoint, node: u16) -> Option<oneshot::Receiver<()>> {
-        self.state.lock().has_committed |= point == CriticalPoint::Commit;
-        let trap = self.state.lock().trap.take_if(|trap| {
-            trap.point == point
-                && trap
-                    .node
-                    .is_none_or(|wanted| wanted == node || node == super::proxy::PROXY)
+        let state = &mut *self.state.lock();
+        let is_request = point != CriticalPoint::AfterCommit;
+        state.counts.statements += u64::from(is_request);
+        state.counts.commits += u64::from(!is_request);
+        state.reached.insert(point);
+        let trap = state.trap.take_if(|trap| {
+            (trap.point == point || is_request && trap.point == CriticalPoint::Statement)
+                && trap.node.is_none_or(|wanted| wanted == node)
         })?;
         let (release, released) = oneshot::channel();
-        trap.caught
-            .send(HeldResponse {
-                node,
-                _release: release,
-            })
-            .ok()?;
+        trap.caught.send(HeldPacket(release)).ok()?;
         Some(released)
+    }
+
+    fn record_query(&self, text: &[u8]) {
+        if let Some(words) = server_wide::find(text) {
+            let known = &mut self.state.lock().server_wide_statements;
+            if known.len() < SERVER_WIDE_STATEMENTS_MAX {
+                known.insert(words);
+            }
+        }
     }
 
     fn record_failure(&self, failure: ClientFailure, message: String) {

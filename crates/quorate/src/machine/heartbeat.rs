@@ -23,6 +23,9 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// MySQL's "Duplicate entry" error code.
 const ER_DUP_ENTRY: u16 = 1062;
 
+/// With the server's default of `autocommit=0`, a heartbeat would be acknowledged without a commit.
+const SESSION_SETTINGS: &str = "SET autocommit = 1";
+
 /// Statements that create the heartbeat table and lock it for this drill. Row 0 is the lock. It
 /// expires after an hour, so that a killed drill does not block later ones forever. Rows from 1
 /// upwards are heartbeats.
@@ -47,13 +50,19 @@ impl HeartbeatDatabase {
             database: Some(database.to_owned()),
             ..ConnectOptions::default()
         };
+        Self::with_login(endpoint, options)
+    }
+
+    pub(crate) fn with_login(endpoint: Endpoint, options: ConnectOptions) -> Self {
         Self { endpoint, options }
     }
 
     pub(crate) async fn connect(&self) -> anyhow::Result<Connection> {
         let connect = async {
             let io = TokioNet.connect(&self.endpoint).await?;
-            anyhow::Ok(Connection::connect(io, &self.options).await?)
+            let mut connection = Connection::connect(io, &self.options).await?;
+            connection.execute(SESSION_SETTINGS).await?;
+            anyhow::Ok(connection)
         };
         timeout(RESPONSE_TIMEOUT, connect)
             .await

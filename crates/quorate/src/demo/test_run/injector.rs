@@ -1,57 +1,74 @@
 //! Injects the planned faults one at a time, and records their impact.
 
+use std::cell::RefCell;
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use rustix::process::Signal;
 use tokio::process::Command;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use super::coverage;
 use super::result::{FaultRecord, RunResult};
-use super::schedule::{FaultKind, PlannedFault};
+use super::schedule::{self, FaultKind, PlannedFault};
 use crate::demo::cluster::DemoCluster;
 use crate::demo::proxy::PROXY;
-use crate::demo::traffic::{CriticalPoint, Traffic};
+use crate::demo::traffic::{CriticalPoint, HeldPacket, Traffic};
 use crate::demo::{NodePorts, PortKind, own_binary, report};
 use crate::machine::heartbeat::HeartbeatRecorder;
 
-/// How long a fault that is due waits for the program to reach its critical point.
-const TRAP_WAIT: Duration = Duration::from_millis(500);
-/// The additional wait for a commit through any node, in a program that writes rarely.
-const COMMIT_WAIT: Duration = Duration::from_secs(10);
-const FIRST_USE_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How long a fault that is due waits for a critical point that the program has never reached.
+const NEW_POINT_WAIT: Duration = Duration::from_millis(300);
+/// The wait for a transaction, in a program that has had one.
+const TRANSACTION_WAIT: Duration = Duration::from_secs(2);
+/// The wait for a commit or a statement, which a fault must hit to count.
+const WORK_WAIT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// A node that was frozen reports its old status for a moment.
 const STALE_STATUS_TIME: Duration = Duration::from_secs(1);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The state of the program at a fault. There is no packet if one of its statements is still running.
+struct CaughtSession {
+    point: CriticalPoint,
+    packet: Option<HeldPacket>,
+}
 
 pub(super) struct FaultInjector<'a> {
     pub(super) cluster: &'a mut DemoCluster,
     pub(super) traffic: &'a Traffic,
     pub(super) heartbeats: &'a HeartbeatRecorder,
-    pub(super) result: &'a mut RunResult,
+    pub(super) result: &'a RefCell<RunResult>,
     pub(super) started_at: Instant,
-    /// While a fault is active: the number of requests that it cannot have affected.
-    pub(super) unaffected_requests: Option<u64>,
 }
 
 impl FaultInjector<'_> {
     /// Runs until the cluster fails. After cancelling this, call [`Self::recover`].
-    pub(super) async fn run(
-        &mut self,
-        warmup: Duration,
-        plan: impl Iterator<Item = PlannedFault>,
-    ) -> anyhow::Result<()> {
-        while self.traffic.requests_begun() == 0 {
-            sleep(FIRST_USE_POLL_INTERVAL).await;
-        }
-        sleep(warmup).await;
-        for fault in plan {
+    ///
+    /// The kinds that have not tested the program yet take turns. Only then do the faults vary.
+    pub(super) async fn run(&mut self, kinds: &[FaultKind], seed: u64) -> anyhow::Result<()> {
+        let mut plan = schedule::plan(kinds, seed);
+        let mut first_round: VecDeque<_> = plan.by_ref().take(kinds.len()).collect();
+        loop {
+            let untested = first_round.iter().position(|fault| {
+                let faults = &self.result.borrow().faults;
+                coverage::check(fault.kind, faults, self.traffic.counts()).is_err()
+            });
+            let next = untested.and_then(|at| {
+                first_round.rotate_left(at + 1);
+                first_round.back().copied()
+            });
+            let Some(fault) = next.or_else(|| plan.next()) else {
+                return Ok(());
+            };
             sleep(fault.delay).await;
-            self.inject(fault).await?;
-            sleep(fault.lasts).await;
+            let injected_at = self.inject(fault).await?;
+            if fault.kind.node_fault().is_some() {
+                sleep_until(injected_at + fault.lasts).await;
+            }
             self.recover().await?;
         }
-        Ok(())
     }
 
     /// Among the replicas, prefers one that the program is connected to.
@@ -65,56 +82,111 @@ impl FaultInjector<'_> {
         replica.filter(|_| fault.prefers_replica).unwrap_or(primary)
     }
 
-    async fn inject(&mut self, fault: PlannedFault) -> anyhow::Result<()> {
+    /// Stops a session at `point`, or else at the next best one. With `node`, only its own sessions can lose a commit.
+    async fn catch_session(
+        &self,
+        point: CriticalPoint,
+        node: Option<u16>,
+    ) -> Option<CaughtSession> {
+        use CriticalPoint::{AfterCommit, BeforeCommit, InTransaction, Statement};
+        let fallback = (point == InTransaction).then_some(BeforeCommit);
+        let better_points = [point].into_iter().chain(fallback);
+        for point in better_points.filter(|point| *point != Statement) {
+            let node = node.filter(|_| point == AfterCommit);
+            let wait = match point {
+                _ if node.is_some() || !self.traffic.has_reached(point) => NEW_POINT_WAIT,
+                AfterCommit => WORK_WAIT,
+                _ => TRANSACTION_WAIT,
+            };
+            if let Ok(Ok(packet)) = timeout(wait, self.traffic.set_trap(point, node)).await {
+                let packet = Some(packet);
+                return Some(CaughtSession { point, packet });
+            }
+        }
+        let mut trap = self.traffic.set_trap(Statement, None);
+        let packet = match timeout(NEW_POINT_WAIT, &mut trap).await {
+            Ok(packet) => packet.ok(),
+            Err(_) if self.traffic.is_running_statement() => None,
+            Err(_) => timeout(WORK_WAIT, trap).await.ok()?.ok(),
+        };
+        let point = Statement;
+        Some(CaughtSession { point, packet })
+    }
+
+    /// Returns the time at which the fault began.
+    async fn inject(&mut self, fault: PlannedFault) -> anyhow::Result<Instant> {
         let primary = self
             .cluster
             .wait_until_healthy(report::settled_primary, None)
             .await?;
         let node = self.choose_node(fault, primary);
-        let at_commit = fault.point == CriticalPoint::Commit;
-        let trap = self
-            .traffic
-            .set_trap(fault.point, at_commit.then_some(node));
-        let mut held = timeout(TRAP_WAIT, trap).await.ok().and_then(Result::ok);
-        if at_commit && held.is_none() && self.traffic.has_committed() {
-            held = timeout(COMMIT_WAIT, self.traffic.set_trap(fault.point, None))
-                .await
-                .ok()
-                .and_then(Result::ok);
-        }
-        // A response can be lost only with the node that sends it.
-        let node = held
-            .as_ref()
-            .filter(|held| at_commit && held.node != PROXY)
-            .map_or(node, |held| held.node);
-        self.result.end_period(self.traffic.take_summary());
-        self.heartbeats.take_longest_gap();
-        self.unaffected_requests = Some(self.traffic.requests_ended());
-        let record = FaultRecord {
-            planned: fault,
-            at: self.started_at.elapsed(),
+        // In production, the primary's crash can leave the outcome of a commit unknown on any route.
+        let loses_any_commit = fault.kind == FaultKind::Crash && node == primary;
+        let caught = self
+            .catch_session(fault.point, Some(node).filter(|_| !loses_any_commit))
+            .await;
+        let (point, packet) = caught.map_or((None, None), |it| (Some(it.point), it.packet));
+        let injected_at = Instant::now();
+        self.record(FaultRecord {
+            kind: fault.kind,
+            at: injected_at - self.started_at,
             node,
             was_primary: node == primary,
-            hit_point: held.is_some(),
-            met_program: None,
+            hit: point.filter(|_| fault.kind != FaultKind::Switchover),
+            commits_before: self.traffic.counts().commits,
+            lasted: None,
             recovery: None,
             traffic: Default::default(),
-        };
-        eprintln!("quorate: {}", record.describe());
-        self.result.faults.push(record);
+        });
         match fault.kind.node_fault() {
-            Some(fault) => self.cluster.inject(fault, node),
-            None if fault.kind == FaultKind::CrashMysqld => self
-                .cluster
-                .processes(node)?
-                .server
-                .context("the primary's mysqld is not running")?
-                .signal(Signal::KILL),
-            None => {
-                // A switchover waits for the open transactions.
-                drop(held);
-                self.switch_over(primary).await
+            Some(node_fault) => self.cluster.inject(node_fault, node)?,
+            None if fault.kind == FaultKind::CrashMysqld => {
+                let server = self.cluster.processes(node)?.server;
+                let server = server.context("the primary's mysqld is not running")?;
+                server.signal(Signal::KILL)?;
             }
+            None => {
+                // A switchover waits for the open transactions, so it counts if the program works before and after it.
+                drop(packet);
+                self.switch_over(primary).await?;
+                let after = self.catch_session(CriticalPoint::Statement, None).await;
+                if let Some(record) = self.result.borrow_mut().faults.last_mut() {
+                    record.hit = point.and(after).map(|it| it.point);
+                }
+                return Ok(injected_at);
+            }
+        }
+        match (fault.kind, packet) {
+            (FaultKind::Crash, Some(packet)) if point == Some(CriticalPoint::AfterCommit) => {
+                packet.lose();
+            }
+            // The primary would still execute the request until its lease expires.
+            (FaultKind::Partition, _held) if node == primary => {
+                timeout(WRITE_TIMEOUT, self.wait_for_successor(primary))
+                    .await
+                    .context("no node took over from the partitioned primary")?;
+            }
+            _ => {}
+        }
+        Ok(injected_at)
+    }
+
+    fn record(&self, fault: FaultRecord) {
+        let result = &mut *self.result.borrow_mut();
+        result.end_period(self.traffic.take_summary());
+        self.heartbeats.take_longest_gap();
+        eprintln!("quorate: {}", fault.describe());
+        result.faults.push(fault);
+    }
+
+    async fn wait_for_successor(&self, primary: u16) {
+        loop {
+            let mut statuses = self.cluster.statuses().await;
+            statuses.remove(&primary);
+            if report::primary(&statuses).is_some() {
+                return;
+            }
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -137,20 +209,23 @@ impl FaultInjector<'_> {
         Ok(())
     }
 
+    /// Ends the active fault, if any. Returns whether the cluster's recovery from the last fault is still to be recorded.
+    fn heal(&mut self) -> anyhow::Result<bool> {
+        let result = &mut *self.result.borrow_mut();
+        let Some(fault) = result.faults.last_mut() else {
+            return Ok(false);
+        };
+        if fault.lasted.is_none() && fault.kind.node_fault().is_some() {
+            fault.lasted = Some(self.started_at.elapsed() - fault.at);
+            self.cluster.heal(fault.node)?;
+        }
+        Ok(fault.recovery.is_none())
+    }
+
     /// Ends the active fault, if any, and waits until the cluster is healthy and commits again.
     pub(super) async fn recover(&mut self) -> anyhow::Result<()> {
-        let mut unfinished = self
-            .result
-            .faults
-            .last_mut()
-            .filter(|fault| fault.recovery.is_none());
-        if let Some(fault) = &mut unfinished {
-            if let Some(unaffected) = self.unaffected_requests.take() {
-                fault.met_program = Some(self.traffic.requests_begun() > unaffected);
-                if fault.planned.kind.node_fault().is_some() {
-                    self.cluster.heal(fault.node)?;
-                }
-            }
+        let is_recovering = self.heal()?;
+        if is_recovering {
             sleep(STALE_STATUS_TIME).await;
         }
         let primary = self
@@ -160,7 +235,7 @@ impl FaultInjector<'_> {
         timeout(WRITE_TIMEOUT, self.heartbeats.wait_for_commits(1))
             .await
             .context("writes did not resume")?;
-        if let Some(fault) = unfinished {
+        if is_recovering && let Some(fault) = self.result.borrow_mut().faults.last_mut() {
             fault.recovery = Some((self.heartbeats.take_longest_gap(), primary));
         }
         Ok(())

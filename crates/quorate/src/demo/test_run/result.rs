@@ -3,8 +3,10 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use super::schedule::PlannedFault;
+use super::schedule::FaultKind;
 use crate::demo::traffic::{ClientFailure, CriticalPoint, TrafficSummary};
+
+pub(super) const COMPLETION_CHECK: &str = "the run completes";
 
 /// The reason why a run failed. If there are several, the earliest variant decides, because it may cause the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
@@ -19,7 +21,7 @@ pub(crate) enum RunFailure {
     Invariant,
     #[error("the run could not be completed")]
     Setup,
-    #[error("no fault met the program")]
+    #[error("not every fault has tested the program")]
     NoFault,
 }
 
@@ -37,15 +39,16 @@ impl RunFailure {
 }
 
 pub(super) struct FaultRecord {
-    pub(super) planned: PlannedFault,
+    pub(super) kind: FaultKind,
     /// The time since the program's start.
     pub(super) at: Duration,
     pub(super) node: u16,
     pub(super) was_primary: bool,
-    /// Whether a session was at the planned critical point.
-    pub(super) hit_point: bool,
-    /// Whether a request of the program overlapped the fault. Unknown until the fault has ended.
-    pub(super) met_program: Option<bool>,
+    /// The point at which a session of the program was, unless it was idle.
+    pub(super) hit: Option<CriticalPoint>,
+    pub(super) commits_before: u64,
+    /// The time until the node was healed.
+    pub(super) lasted: Option<Duration>,
     /// The pause of the cluster's writes, and the primary afterwards.
     pub(super) recovery: Option<(Duration, u16)>,
     /// What the program saw from this fault until the next.
@@ -59,18 +62,15 @@ impl FaultRecord {
         } else {
             "replica"
         };
-        let mut text = format!(
-            "{} of node {} ({role})",
-            self.planned.kind.name(),
-            self.node
-        );
-        if self.planned.kind.node_fault().is_some() {
-            let _ = write!(text, " for {:.1} s", self.planned.lasts.as_secs_f64());
+        let mut text = format!("{} of node {} ({role})", self.kind.name(), self.node);
+        if let Some(lasted) = self.lasted {
+            let _ = write!(text, " for {:.1} s", lasted.as_secs_f64());
         }
-        text + match self.planned.point {
-            _ if !self.hit_point => "",
-            CriticalPoint::Commit => ", between a commit and its response",
-            CriticalPoint::Transaction => ", in an open transaction",
+        text + match self.hit {
+            Some(CriticalPoint::AfterCommit) => ", between a commit and its response",
+            Some(CriticalPoint::BeforeCommit) => ", just before a COMMIT",
+            Some(CriticalPoint::InTransaction) => ", in an open transaction",
+            Some(CriticalPoint::Statement) | None => "",
         }
     }
 }
@@ -86,6 +86,7 @@ pub(super) struct RunResult {
     pub(super) faults: Vec<FaultRecord>,
     /// How long the program ran, if it exited by itself.
     pub(super) program_time: Option<Duration>,
+    pub(super) runs: u64,
     checks: Vec<Check>,
 }
 
@@ -114,6 +115,11 @@ impl RunResult {
             .min()
     }
 
+    /// After another failure, the user has nothing to change for the faults that were left out.
+    fn is_skipped(&self, failure: RunFailure) -> bool {
+        failure == RunFailure::NoFault && self.failure() != Some(failure)
+    }
+
     pub(super) fn to_text(&self, seed: u64) -> String {
         let mut text = format!("Timeline of seed {seed}:\n");
         if !self.before_faults.failures.is_empty() {
@@ -134,23 +140,30 @@ impl RunResult {
                     pause.as_secs_f64()
                 );
             }
-            let _ = match fault.met_program {
-                Some(false) => writeln!(text, "{INDENT}the program was idle"),
-                _ => writeln!(
+            if fault.hit.is_none() {
+                let _ = writeln!(text, "{INDENT}the program was not working at that time");
+            }
+            if !fault.traffic.longest_wait.is_zero() {
+                let _ = writeln!(
                     text,
                     "{INDENT}the program waited up to {:.1} s for a response",
                     fault.traffic.longest_wait.as_secs_f64()
-                ),
-            };
+                );
+            }
             append_failures(&mut text, &fault.traffic);
         }
         if let Some(time) = self.program_time {
-            let _ = writeln!(text, "{:7.1} s  the program exited", time.as_secs_f64());
+            let _ = write!(text, "{:7.1} s  the program exited", time.as_secs_f64());
+            let _ = match self.runs {
+                ..=1 => writeln!(text),
+                runs => writeln!(text, " after {runs} runs"),
+            };
         }
         text.push('\n');
         for Check { name, failure } in &self.checks {
             let _ = match failure {
                 None => writeln!(text, "ok      {name}"),
+                Some((failure, _)) if self.is_skipped(*failure) => writeln!(text, "skipped {name}"),
                 Some((_, reason)) => writeln!(text, "FAILED  {name}: {reason}"),
             };
         }
@@ -158,18 +171,17 @@ impl RunResult {
     }
 
     pub(super) fn to_junit(&self, seed: u64) -> String {
-        let failures = self
-            .checks
-            .iter()
-            .filter(|check| check.failure.is_some())
-            .count();
+        let failed = || self.checks.iter().flat_map(|check| &check.failure);
+        let skipped = failed().filter(|(it, _)| self.is_skipped(*it)).count();
+        let failures = failed().count() - skipped;
         let (tests, time) = (
             self.checks.len(),
             self.program_time.unwrap_or_default().as_secs_f64(),
         );
         let mut xml = format!(
             "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuites>\n\
-             <testsuite name=\"quorate.seed{seed}\" tests=\"{tests}\" failures=\"{failures}\" errors=\"0\" time=\"{time:.3}\">\n"
+             <testsuite name=\"quorate.seed{seed}\" tests=\"{tests}\" failures=\"{failures}\" errors=\"0\" \
+             skipped=\"{skipped}\" time=\"{time:.3}\">\n"
         );
         let text = escape_xml(&self.to_text(seed));
         for Check { name, failure } in &self.checks {
@@ -178,13 +190,15 @@ impl RunResult {
                 "<testcase classname=\"quorate.seed{seed}\" name=\"{}\">",
                 escape_xml(name)
             );
-            if let Some((_, reason)) = failure {
-                let _ = write!(
+            let _ = match failure {
+                None => Ok(()),
+                Some((failure, _)) if self.is_skipped(*failure) => write!(xml, "<skipped/>"),
+                Some((_, reason)) => write!(
                     xml,
                     "<failure message=\"{}\">{text}</failure>",
                     escape_xml(reason)
-                );
-            }
+                ),
+            };
             xml += "</testcase>\n";
         }
         xml + "<system-out>" + &text + "</system-out>\n</testsuite>\n</testsuites>\n"
@@ -238,6 +252,17 @@ mod tests {
             result.check("bad", failure, Err(anyhow!("why")));
             assert_eq!(result.failure().map(RunFailure::exit_code), Some(code));
         }
+    }
+
+    #[test]
+    fn missing_fault_fails_unless_another_failure_explains_it() {
+        let mut result = RunResult::default();
+        result.check("crash", RunFailure::NoFault, Err(anyhow!("too short")));
+        assert!(result.to_junit(1).contains("name=\"crash\"><failure"));
+        result.check("sum", RunFailure::Invariant, Err(anyhow!("0")));
+        let xml = result.to_junit(1);
+        assert!(xml.contains("name=\"crash\"><skipped/>"), "{xml}");
+        assert!(xml.contains("failures=\"1\" errors=\"0\" skipped=\"1\""));
     }
 
     #[test]

@@ -19,6 +19,8 @@ pub(super) enum FaultKind {
     CrashMysqld,
     /// Move the primary, as for maintenance.
     Switchover,
+    /// Inject no fault, to check that an ordinary test suite works with Quorate.
+    None,
 }
 
 impl FaultKind {
@@ -27,7 +29,7 @@ impl FaultKind {
             Self::Partition => Some(NodeFault::Partition),
             Self::Crash => Some(NodeFault::Crash),
             Self::Freeze => Some(NodeFault::Freeze),
-            Self::CrashMysqld | Self::Switchover => None,
+            Self::CrashMysqld | Self::Switchover | Self::None => None,
         }
     }
 
@@ -48,8 +50,9 @@ pub(super) struct PlannedFault {
 }
 
 /// Returns an endless sequence of rounds, each with all `kinds` in a random order. A short program sees only the first
-/// round, so its faults are aimed at the primary, and its crash loses the response to a commit.
+/// round, so its faults are short, are aimed at the primary, and each have the point that exposes another bug.
 pub(super) fn plan(kinds: &[FaultKind], seed: u64) -> impl Iterator<Item = PlannedFault> {
+    use CriticalPoint::{AfterCommit, BeforeCommit, InTransaction, Statement};
     let (mut random, mut remaining) = (SplitMix64::new(seed), Vec::new());
     (0..).map(move |number| {
         if remaining.is_empty() {
@@ -57,10 +60,15 @@ pub(super) fn plan(kinds: &[FaultKind], seed: u64) -> impl Iterator<Item = Plann
         }
         let kind = remaining.swap_remove(random.below(remaining.len() as u64) as usize);
         let is_first_round = number < kinds.len();
-        let loses_commit = match kind {
-            FaultKind::Crash if is_first_round => true,
-            FaultKind::Crash | FaultKind::Freeze => random.below(2) == 0,
-            _ => false,
+        let points: &[_] = match kind {
+            FaultKind::Switchover => &[Statement],
+            FaultKind::Crash => &[AfterCommit, AfterCommit, BeforeCommit, InTransaction],
+            FaultKind::Freeze => &[BeforeCommit, AfterCommit, AfterCommit, InTransaction],
+            _ => &[InTransaction, BeforeCommit],
+        };
+        let (choices, spread) = match is_first_round {
+            true => (1, 1),
+            false => (points.len() as u64, 3),
         };
         // Some faults outlast the 10 s for which a port waits for a primary.
         let is_varied = !is_first_round && kind.node_fault().is_some();
@@ -71,13 +79,9 @@ pub(super) fn plan(kinds: &[FaultKind], seed: u64) -> impl Iterator<Item = Plann
         };
         PlannedFault {
             kind,
-            delay: Duration::from_millis(200 + random.below(1300)),
-            lasts: Duration::from_millis(base_ms + 100 * random.below(30)),
-            point: if loses_commit {
-                CriticalPoint::Commit
-            } else {
-                CriticalPoint::Transaction
-            },
+            delay: Duration::from_millis(200 + random.below(430 * spread)),
+            lasts: Duration::from_millis(base_ms + 100 * random.below(10 * spread)),
+            point: points[random.below(choices) as usize],
             prefers_replica: is_varied && random.below(4) == 0,
         }
     })
@@ -111,7 +115,7 @@ mod tests {
                 .unwrap();
             assert_eq!(
                 (crash.point, crash.prefers_replica),
-                (CriticalPoint::Commit, false)
+                (CriticalPoint::AfterCommit, false)
             );
         }
     }

@@ -4,26 +4,35 @@ use std::io;
 
 use parking_lot::Mutex;
 use quorate_net::BoxIo;
+use quorate_proxy::unknown_outcome_error;
+use quorate_sql::{SqlTokenizer, StatementKind};
 use tokio::io::{AsyncWriteExt, BufReader, BufWriter, ReadHalf, WriteHalf, split};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::{ClientFailure, CriticalPoint, Traffic};
 use crate::demo::packet::RawPacket;
+use crate::demo::proxy::PROXY;
 use crate::machine::demo_control::NodeFault;
 
 const COM_QUIT: u8 = 0x01;
 const COM_QUERY: u8 = 0x03;
+const COM_STMT_PREPARE: u8 = 0x16;
 const COM_STMT_EXECUTE: u8 = 0x17;
 const COM_STMT_SEND_LONG_DATA: u8 = 0x18;
 const COM_STMT_CLOSE: u8 = 0x19;
+/// Enough of a query for [`unknown_outcome_error`].
+const QUERY_START_BYTES: usize = 16;
 
 #[derive(Default)]
 struct SessionState {
+    /// The client's handshake response.
+    login: Option<RawPacket>,
     /// When the client sent the request whose response has not begun yet.
     waiting_since: Option<Instant>,
-    /// Whether that request executes a statement.
-    is_statement: bool,
+    /// The statement whose result is the next packet.
+    statement: Option<StatementKind>,
+    query_start: Vec<u8>,
     has_uncommitted_rows: bool,
     withholds_commit: bool,
     /// Whether the client has left, or has just got an error.
@@ -65,6 +74,8 @@ impl<'a> ObservedSession<'a> {
             let tls = &self.traffic.tls;
             (client, server) =
                 tokio::try_join!(Box::pin(tls.accept(client)), Box::pin(tls.connect(server)))?;
+        } else {
+            self.state.lock().login = Some(first);
         }
         self.begin_request();
         let ((from_client, to_client), (from_server, to_server)) = (split(client), split(server));
@@ -82,20 +93,17 @@ impl<'a> ObservedSession<'a> {
                 Some(COM_QUIT) => self.state.lock().expects_close = true,
                 None | Some(COM_STMT_SEND_LONG_DATA | COM_STMT_CLOSE) => {}
                 Some(command) => {
-                    self.begin_request();
-                    self.traffic
-                        .state
-                        .lock()
-                        .last_use
-                        .insert(node, Instant::now());
-                    let mut state = self.state.lock();
-                    state.is_statement = matches!(command, COM_QUERY | COM_STMT_EXECUTE);
-                    state.has_uncommitted_rows &= !is_rollback(packet.bytes());
+                    if let Some(point) = self.on_command(command, packet.query(), node)
+                        && let Some(released) = self.traffic.enter_trap(point, node)
+                    {
+                        let _ = released.await;
+                    }
                 }
             }
             // If the node has closed the connection, the other direction still delivers its last error.
             let _ = to.write_all(packet.bytes()).await;
             let _ = to.flush().await;
+            self.state.lock().login.get_or_insert(packet);
         }
         self.state.lock().expects_close = true;
     }
@@ -111,11 +119,16 @@ impl<'a> ObservedSession<'a> {
             (BufReader::new(from), BufWriter::new(to), false);
         while let Ok(packet) = RawPacket::read(&mut from).await {
             if !std::mem::replace(&mut is_continuation, packet.is_continued())
-                && let Some(point) = self.on_response(&packet)
-                && let Some(released) = self.traffic.enter_trap(point, node)
+                && self.on_response(&packet)
+                && let Some(released) = self.traffic.enter_trap(CriticalPoint::AfterCommit, node)
             {
-                self.state.lock().withholds_commit = point == CriticalPoint::Commit;
-                let _ = released.await;
+                self.state.lock().withholds_commit = true;
+                if released.await.is_ok() {
+                    let error = self.replace_lost_response(&packet, node);
+                    to.write_all(error.as_ref().map_or(&[], RawPacket::bytes))
+                        .await?;
+                    break;
+                }
                 // The response is treated as if it had not left the node's machine.
                 let _ = fault
                     .wait_for(|fault| matches!(fault, None | Some(NodeFault::Partition)))
@@ -131,24 +144,77 @@ impl<'a> ObservedSession<'a> {
         to.shutdown().await
     }
 
-    fn on_response(&self, packet: &RawPacket) -> Option<CriticalPoint> {
-        let mut state = self.state.lock();
-        if let Some(error) = packet.error() {
-            state.expects_close = true;
-            let failure = ClientFailure::Error {
-                code: error.code,
-                sqlstate: error.state,
-                is_from_port: error.message.contains("Quorate"),
-            };
-            self.traffic.record_failure(failure, error.message);
+    /// Returns the error that a standalone proxy sends if it cannot find the outcome of a commit. A node's client gets
+    /// none, as if it had been connected through the node that has crashed.
+    fn replace_lost_response(&self, response: &RawPacket, node: u16) -> Option<RawPacket> {
+        let state = self.state.lock();
+        let login = state.login.as_ref().filter(|_| node == PROXY)?;
+        let bytes = unknown_outcome_error(login.bytes(), &state.query_start, response.sequence())?;
+        let error = RawPacket::from_bytes(bytes)?;
+        self.record_error(&error);
+        Some(error)
+    }
+
+    /// Returns the point that the session has reached, if the command executes a statement.
+    fn on_command(&self, command: u8, query: &[u8], node: u16) -> Option<CriticalPoint> {
+        self.begin_request();
+        let mut traffic = self.traffic.state.lock();
+        traffic.last_use.insert(node, Instant::now());
+        drop(traffic);
+        if matches!(command, COM_QUERY | COM_STMT_PREPARE) {
+            self.traffic.record_query(query);
         }
-        let ok = std::mem::take(&mut state.is_statement).then(|| packet.ok())??;
-        let has_rows = ok.has_changed_rows || state.has_uncommitted_rows;
-        state.has_uncommitted_rows = has_rows && ok.is_in_transaction;
-        has_rows.then_some(match ok.is_in_transaction {
-            true => CriticalPoint::Transaction,
-            false => CriticalPoint::Commit,
+        let kind = match command {
+            COM_QUERY => Some(StatementKind::of(SqlTokenizer::new(query, true))),
+            COM_STMT_EXECUTE => Some(StatementKind::Other),
+            _ => None,
+        };
+        let state = &mut *self.state.lock();
+        self.set_statement(state, kind);
+        state.query_start = query[..query.len().min(QUERY_START_BYTES)].to_vec();
+        state.has_uncommitted_rows &= kind != Some(StatementKind::Rollback);
+        Some(match kind? {
+            _ if !state.has_uncommitted_rows => CriticalPoint::Statement,
+            StatementKind::Commit => CriticalPoint::BeforeCommit,
+            _ => CriticalPoint::InTransaction,
         })
+    }
+
+    /// Returns whether the packet confirms a commit.
+    fn on_response(&self, packet: &RawPacket) -> bool {
+        let state = &mut *self.state.lock();
+        state.expects_close |= self.record_error(packet);
+        let (statement, ok) = (state.statement, packet.ok());
+        let has_more_results = ok.as_ref().is_some_and(|ok| ok.has_more_results);
+        self.set_statement(state, statement.filter(|_| has_more_results));
+        let (Some(kind), Some(ok)) = (statement, ok) else {
+            return false;
+        };
+        // A procedure reports only the rows of its last statement.
+        let has_rows =
+            ok.has_changed_rows || state.has_uncommitted_rows || kind == StatementKind::Call;
+        state.has_uncommitted_rows = has_rows && ok.is_in_transaction;
+        has_rows && !ok.is_in_transaction
+    }
+
+    /// Returns whether the packet is an error.
+    fn record_error(&self, packet: &RawPacket) -> bool {
+        let Some(error) = packet.error() else {
+            return false;
+        };
+        let failure = ClientFailure::Error {
+            code: error.code,
+            sqlstate: error.state,
+            is_from_port: error.message.contains("Quorate"),
+        };
+        self.traffic.record_failure(failure, error.message);
+        true
+    }
+
+    fn set_statement(&self, state: &mut SessionState, statement: Option<StatementKind>) {
+        let previous = std::mem::replace(&mut state.statement, statement);
+        let running = &mut self.traffic.state.lock().running_statements;
+        *running = *running + u64::from(statement.is_some()) - u64::from(previous.is_some());
     }
 
     fn begin_request(&self) {
@@ -156,7 +222,7 @@ impl<'a> ObservedSession<'a> {
         state.expects_close = false;
         if state.waiting_since.is_none() {
             state.waiting_since = Some(Instant::now());
-            self.traffic.state.lock().begun += 1;
+            self.traffic.state.lock().counts.requests += 1;
         }
     }
 
@@ -165,30 +231,22 @@ impl<'a> ObservedSession<'a> {
         let Some(since) = self.state.lock().waiting_since.take() else {
             return false;
         };
-        let mut traffic = self.traffic.state.lock();
-        traffic.ended += 1;
-        traffic.summary.longest_wait = traffic.summary.longest_wait.max(since.elapsed());
+        let summary = &mut self.traffic.state.lock().summary;
+        summary.longest_wait = summary.longest_wait.max(since.elapsed());
         true
     }
 }
 
 impl Drop for ObservedSession<'_> {
     fn drop(&mut self) {
-        let (was_waiting, state) = (self.end_request(), self.state.lock());
+        let (was_waiting, state) = (self.end_request(), &mut *self.state.lock());
+        self.set_statement(state, None);
         let failure = match was_waiting {
+            _ if state.withholds_commit => ClientFailure::LostAfterCommit,
             _ if state.expects_close => return,
-            true if state.withholds_commit => ClientFailure::LostAfterCommit,
             true => ClientFailure::LostDuringRequest,
             false => ClientFailure::LostWhileIdle,
         };
         self.traffic.record_failure(failure, String::new());
     }
-}
-
-/// Recognizes the short forms of `ROLLBACK` that drivers send.
-fn is_rollback(packet: &[u8]) -> bool {
-    packet
-        .windows(8)
-        .take(8)
-        .any(|word| word.eq_ignore_ascii_case(b"rollback"))
 }

@@ -1,0 +1,3 @@
+CREATE TABLE accounts (id INT PRIMARY KEY, balance INT NOT NULL);
+INSERT INTO accounts VALUES (1, 0), (2, 0);
+CREATE TABLE requests (id CHAR(32) PRIMARY KEY);
