@@ -55,7 +55,8 @@ fn closed_pipe_does_not_change_the_exit_code() {
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
     // An empty file describes three nodes without a fault.
-    for (file, code) in [("/dev/null", 0), ("no-such-file", 2)] {
+    let empty = tempfile::NamedTempFile::new().unwrap();
+    for (file, code) in [(empty.path().to_str().unwrap(), 0), ("no-such-file", 2)] {
         let status = Command::new(env!("CARGO_BIN_EXE_sim"))
             .args(["check", "--seeds=1", file])
             .stdout(writer.try_clone().unwrap())

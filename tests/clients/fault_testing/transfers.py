@@ -90,6 +90,7 @@ def retry(session: Session, work):
 transfer = globals()[sys.argv[1]]
 session = Session()
 [(start,)] = retry(session, lambda: session.run("SELECT balance FROM accounts WHERE id = 2"))
+time.sleep(1.5)  # A framework connects long before its first transaction.
 for balance in range(start, start + 40):
     key = uuid.uuid4().hex
     retry(session, lambda: transfer(session, key, balance))

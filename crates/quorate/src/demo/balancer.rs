@@ -28,7 +28,8 @@ const GREETING_WAIT: Duration = Duration::from_millis(300);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 /// The sessions of a frozen node are closed after this time, as with the manual's HAProxy configuration.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
-const ER_SERVER_SHUTDOWN: u16 = 1053;
+/// A wrong password, an unknown host, and an expired or locked account.
+const ACCOUNT_ERRORS: [u16; 5] = [1045, 1130, 1862, 3118, 3955];
 
 #[derive(Clone)]
 pub(super) struct Balancer {
@@ -115,7 +116,7 @@ impl Balancer {
         match Box::pin(Connection::connect(io, login)).await {
             Ok(connection) => drop(connection.close().await),
             // The user may have changed the account.
-            Err(ConnectError::Server(error)) if error.code != ER_SERVER_SHUTDOWN => {}
+            Err(ConnectError::Server(error)) if ACCOUNT_ERRORS.contains(&error.code) => {}
             Err(error) => return Err(io::Error::other(error)),
         }
         self.informed.lock().insert(node);

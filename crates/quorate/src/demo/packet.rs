@@ -5,9 +5,17 @@ use std::io;
 use quorate_mysql_wire::ServerError;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
+pub(super) const COM_QUIT: u8 = 0x01;
+pub(super) const COM_QUERY: u8 = 0x03;
+pub(super) const COM_STMT_PREPARE: u8 = 0x16;
+pub(super) const COM_STMT_EXECUTE: u8 = 0x17;
+pub(super) const COM_STMT_SEND_LONG_DATA: u8 = 0x18;
+pub(super) const COM_STMT_CLOSE: u8 = 0x19;
+
 const HEADER_BYTES: usize = 4;
 const PAYLOAD_BYTES_MAX: usize = 0xff_ffff;
-const CLIENT_SSL: u16 = 1 << 11;
+const CLIENT_SSL: u32 = 1 << 11;
+const CLIENT_DEPRECATE_EOF: u32 = 1 << 24;
 const SERVER_STATUS_IN_TRANS: u8 = 1;
 const SERVER_MORE_RESULTS_EXISTS: u8 = 8;
 
@@ -52,11 +60,40 @@ impl RawPacket {
         self.payload().len() == PAYLOAD_BYTES_MAX
     }
 
+    fn has_capability(&self, flag: u32) -> bool {
+        let flags = self.payload().first_chunk();
+        flags.is_some_and(|flags| u32::from_le_bytes(*flags) & flag != 0)
+    }
+
     /// Returns whether a client's first packet requests TLS.
     pub(super) fn requests_tls(&self) -> bool {
-        self.payload()
-            .first_chunk()
-            .is_some_and(|flags| u16::from_le_bytes(*flags) & CLIENT_SSL != 0)
+        self.has_capability(CLIENT_SSL)
+    }
+
+    /// Returns whether a client's first packet declines the EOF packet after column definitions.
+    pub(super) fn declines_eof(&self) -> bool {
+        self.has_capability(CLIENT_DEPRECATE_EOF)
+    }
+
+    /// Returns the id in a command for a prepared statement, or in the response to its preparation.
+    pub(super) fn statement_id(&self) -> Option<u32> {
+        Some(u32::from_le_bytes(*self.payload().get(1..)?.first_chunk()?))
+    }
+
+    /// Returns whether the response to `LOAD DATA LOCAL` asks for the file.
+    pub(super) fn requests_file(&self) -> bool {
+        self.payload().starts_with(&[0xfb])
+    }
+
+    /// Parses an EOF packet within a result set, and returns whether further results follow.
+    pub(super) fn eof_announces_results(&self, has_ok_format: bool) -> Option<bool> {
+        let fields = self.payload().strip_prefix(&[0xfe]);
+        let fields = fields.filter(|_| !self.is_continued())?;
+        let status = match has_ok_format {
+            true => skip_number(skip_number(fields)?)?.first(),
+            false => fields.get(2),
+        };
+        Some(status? & SERVER_MORE_RESULTS_EXISTS != 0)
     }
 
     /// Returns the code of the command that a client's packet begins.

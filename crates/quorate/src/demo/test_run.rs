@@ -188,6 +188,7 @@ impl TestRun<'_> {
             queries: &self.args.invariant,
             balancer: cluster.balancer.clone(),
             login: account.login.clone(),
+            failed_earlier: RefCell::default(),
         };
         let setup = async {
             for file in &self.args.schema {
@@ -305,8 +306,9 @@ impl TestRun<'_> {
         let counts = self.traffic.counts();
         for kind in self.args.fault_kinds() {
             let tested = coverage::check(kind, &self.result.borrow().faults, counts);
+            let tested = tested.map_err(|reason| reason.to_error(self.args.repeat));
             let name = format!("{} hits the primary while the program works", kind.name());
-            self.check(&name, RunFailure::NoFault, tested.map_err(Into::into));
+            self.check(&name, RunFailure::NoFault, tested);
         }
         if counts.statements == 0 && self.args.fault_kinds().is_empty() {
             eprintln!("quorate: the program sent no statement to the cluster");
@@ -315,7 +317,7 @@ impl TestRun<'_> {
 
     async fn check_invariants(&self, invariants: &InvariantChecker<'_>) {
         for query in invariants.queries {
-            let (failure, result) = match invariants.find_violation(query).await {
+            let (failure, result) = match invariants.final_violation(query).await {
                 Ok(None) => (RunFailure::Invariant, Ok(())),
                 Ok(Some(violation)) => (RunFailure::Invariant, Err(anyhow!(violation))),
                 Err(error) => (RunFailure::Setup, Err(error)),

@@ -1,5 +1,6 @@
 //! Tracks a program's sessions in the balancer, so that a fault can be timed by their state.
 
+mod commits;
 mod server_wide;
 mod session;
 
@@ -59,6 +60,8 @@ pub(super) struct TrafficCounts {
     pub(super) requests: u64,
     pub(super) statements: u64,
     pub(super) commits: u64,
+    /// The `COMMIT`s of transactions that have changed rows.
+    pub(super) transactions: u64,
 }
 
 /// A request or a response that a session holds back. Dropping this lets it pass.
@@ -162,6 +165,7 @@ impl Traffic {
         let is_request = point != CriticalPoint::AfterCommit;
         state.counts.statements += u64::from(is_request);
         state.counts.commits += u64::from(!is_request);
+        state.counts.transactions += u64::from(point == CriticalPoint::BeforeCommit);
         state.reached.insert(point);
         let trap = state.trap.take_if(|trap| {
             (trap.point == point || is_request && trap.point == CriticalPoint::Statement)

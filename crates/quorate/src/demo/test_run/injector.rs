@@ -9,7 +9,7 @@ use rustix::process::Signal;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::coverage;
+use super::coverage::{self, UntestedReason};
 use super::result::{FaultRecord, RunResult};
 use super::schedule::{self, FaultKind, PlannedFault};
 use crate::demo::cluster::DemoCluster;
@@ -20,7 +20,7 @@ use crate::machine::heartbeat::HeartbeatRecorder;
 
 /// How long a fault that is due waits for a critical point that the program has never reached.
 const NEW_POINT_WAIT: Duration = Duration::from_millis(300);
-/// The wait for a transaction, in a program that has had one.
+/// The wait for a transaction, in a program that has had one. Its only one may have been part of its startup.
 const TRANSACTION_WAIT: Duration = Duration::from_secs(2);
 /// The wait for a commit or a statement, which a fault must hit to count.
 const WORK_WAIT: Duration = Duration::from_secs(10);
@@ -87,6 +87,7 @@ impl FaultInjector<'_> {
         &self,
         point: CriticalPoint,
         node: Option<u16>,
+        has_missed_transactions: bool,
     ) -> Option<CaughtSession> {
         use CriticalPoint::{AfterCommit, BeforeCommit, InTransaction, Statement};
         let fallback = (point == InTransaction).then_some(BeforeCommit);
@@ -96,6 +97,7 @@ impl FaultInjector<'_> {
             let wait = match point {
                 _ if node.is_some() || !self.traffic.has_reached(point) => NEW_POINT_WAIT,
                 AfterCommit => WORK_WAIT,
+                _ if has_missed_transactions => WORK_WAIT,
                 _ => TRANSACTION_WAIT,
             };
             if let Ok(Ok(packet)) = timeout(wait, self.traffic.set_trap(point, node)).await {
@@ -122,8 +124,15 @@ impl FaultInjector<'_> {
         let node = self.choose_node(fault, primary);
         // In production, the primary's crash can leave the outcome of a commit unknown on any route.
         let loses_any_commit = fault.kind == FaultKind::Crash && node == primary;
+        let counts = self.traffic.counts();
+        let has_missed = coverage::check(fault.kind, &self.result.borrow().faults, counts)
+            == Err(UntestedReason::NoTransactionMet);
         let caught = self
-            .catch_session(fault.point, Some(node).filter(|_| !loses_any_commit))
+            .catch_session(
+                fault.point,
+                Some(node).filter(|_| !loses_any_commit),
+                has_missed,
+            )
             .await;
         let (point, packet) = caught.map_or((None, None), |it| (Some(it.point), it.packet));
         let injected_at = Instant::now();
@@ -133,7 +142,7 @@ impl FaultInjector<'_> {
             node,
             was_primary: node == primary,
             hit: point.filter(|_| fault.kind != FaultKind::Switchover),
-            commits_before: self.traffic.counts().commits,
+            counts_before: self.traffic.counts(),
             lasted: None,
             recovery: None,
             traffic: Default::default(),
@@ -149,7 +158,9 @@ impl FaultInjector<'_> {
                 // A switchover waits for the open transactions, so it counts if the program works before and after it.
                 drop(packet);
                 self.switch_over(primary).await?;
-                let after = self.catch_session(CriticalPoint::Statement, None).await;
+                let after = self
+                    .catch_session(CriticalPoint::Statement, None, false)
+                    .await;
                 if let Some(record) = self.result.borrow_mut().faults.last_mut() {
                     record.hit = point.and(after).map(|it| it.point);
                 }
@@ -196,17 +207,24 @@ impl FaultInjector<'_> {
         command
             .args(["switchover", "--addr", &address])
             .env_remove("QUORATE_CERTS");
-        let output = command
+        command
             .envs([self.cluster.cleanup.marker()])
-            .kill_on_drop(true)
-            .output()
-            .await?;
-        ensure!(
-            output.status.success(),
-            "the switchover failed: {}",
-            String::from_utf8_lossy(&output.stderr).trim()
-        );
-        Ok(())
+            .kill_on_drop(true);
+        // A switchover is refused while the program's bulk writes keep the replicas behind.
+        let deadline = Instant::now() + WRITE_TIMEOUT;
+        loop {
+            let output = command.output().await?;
+            if output.status.success() {
+                return Ok(());
+            }
+            let error = String::from_utf8_lossy(&output.stderr);
+            ensure!(
+                Instant::now() < deadline,
+                "the switchover failed: {}",
+                error.trim()
+            );
+            sleep(STALE_STATUS_TIME).await;
+        }
     }
 
     /// Ends the active fault, if any. Returns whether the cluster's recovery from the last fault is still to be recorded.

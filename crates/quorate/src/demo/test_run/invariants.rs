@@ -1,5 +1,7 @@
 //! Evaluates the user's invariants, and explains a broken one.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -26,6 +28,8 @@ pub(super) struct InvariantChecker<'a> {
     pub(super) queries: &'a [String],
     pub(super) balancer: Balancer,
     pub(super) login: ConnectOptions,
+    /// The results of the queries that have failed between two runs.
+    pub(super) failed_earlier: RefCell<BTreeMap<String, anyhow::Result<Option<String>>>>,
 }
 
 impl InvariantChecker<'_> {
@@ -62,15 +66,26 @@ impl InvariantChecker<'_> {
 
     pub(super) async fn all_hold(&self) -> bool {
         for query in self.queries {
-            if !matches!(self.find_violation(query).await, Ok(None)) {
-                return false;
+            let result = self.find_violation(query).await;
+            if !matches!(result, Ok(None)) {
+                let failed = &mut *self.failed_earlier.borrow_mut();
+                failed.insert(query.clone(), result);
             }
         }
-        true
+        self.failed_earlier.borrow().is_empty()
+    }
+
+    /// Like [`Self::find_violation`], but an invariant also stays broken once it has failed after a run.
+    pub(super) async fn final_violation(&self, query: &str) -> anyhow::Result<Option<String>> {
+        let earlier = self.failed_earlier.borrow_mut().remove(query);
+        match earlier {
+            Some(result) => result,
+            None => self.find_violation(query).await,
+        }
     }
 
     /// Describes the result of an invariant that is broken. Any result other than a truth value is an error.
-    pub(super) async fn find_violation(&self, query: &str) -> anyhow::Result<Option<String>> {
+    async fn find_violation(&self, query: &str) -> anyhow::Result<Option<String>> {
         let result = self.run(query).await?;
         let advice =
             "it must return one column with 1 or 0, as in SELECT COUNT(*) = 0 FROM duplicates";

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use super::schedule::FaultKind;
-use crate::demo::traffic::{ClientFailure, CriticalPoint, TrafficSummary};
+use crate::demo::traffic::{ClientFailure, CriticalPoint, TrafficCounts, TrafficSummary};
 
 pub(super) const COMPLETION_CHECK: &str = "the run completes";
 
@@ -46,7 +46,7 @@ pub(super) struct FaultRecord {
     pub(super) was_primary: bool,
     /// The point at which a session of the program was, unless it was idle.
     pub(super) hit: Option<CriticalPoint>,
-    pub(super) commits_before: u64,
+    pub(super) counts_before: TrafficCounts,
     /// The time until the node was healed.
     pub(super) lasted: Option<Duration>,
     /// The pause of the cluster's writes, and the primary afterwards.

@@ -6,6 +6,7 @@ use quorate_sql::{SqlToken, SqlTokenizer, contains_ignore_case};
 
 /// A part of the names of the heartbeat table and its account.
 const HEARTBEAT_NAME: &[u8] = b"quorate_drill";
+const NODE_ACCOUNT_PREFIX: &[u8] = b"quorate";
 const SERVER_WIDE_VERBS: [&str; 10] = [
     "CHANGE",
     "CLONE",
@@ -35,7 +36,12 @@ pub(super) fn find(query: &[u8]) -> Option<String> {
 }
 
 fn is_server_wide(tokens: &[SqlToken<'_>]) -> bool {
-    let names_heartbeats = |token: &SqlToken<'_>| matches!(token, SqlToken::Word(text) | SqlToken::Quoted(text) if contains_ignore_case(text, HEARTBEAT_NAME));
+    let names = |part: &[u8]| {
+        tokens.iter().any(|token| match token {
+            SqlToken::Word(text) | SqlToken::Quoted(text) => contains_ignore_case(text, part),
+            _ => false,
+        })
+    };
     let is_server_scope = |token: &SqlToken<'_>| match token {
         SqlToken::Variable([b'@', name @ ..]) => {
             let scope = name.split(|byte| *byte == b'.').next();
@@ -43,8 +49,12 @@ fn is_server_wide(tokens: &[SqlToken<'_>]) -> bool {
         }
         _ => token.is_any(&SERVER_SCOPES),
     };
-    tokens.iter().any(names_heartbeats)
+    // The statement may be in the body of a stored program.
+    let sets_global = |pair: &[SqlToken<'_>]| pair[0].is_word("SET") && is_server_scope(&pair[1]);
+    names(HEARTBEAT_NAME)
+        || tokens.windows(2).any(sets_global)
         || match tokens {
+            [_, second, ..] if second.is_any(&["USER", "PASSWORD"]) => names(NODE_ACCOUNT_PREFIX),
             [first, rest @ ..] if first.is_word("SET") => rest.iter().any(is_server_scope),
             // The text of a prepared statement may be in a variable.
             [first, ..] if first.is_word("PREPARE") => true,
@@ -70,9 +80,18 @@ mod tests {
                 "ALTER USER 'mysql.quorate_drill' IDENTIFIED BY 'secret'",
                 Some("ALTER USER"),
             ),
+            (
+                "ALTER USER quorate ACCOUNT LOCK",
+                Some("ALTER USER quorate"),
+            ),
+            (
+                "CREATE PROCEDURE p() SET GLOBAL a = 1",
+                Some("CREATE PROCEDURE p"),
+            ),
+            ("CREATE USER clerk", None),
             ("SELECT @@global.read_only", None),
             ("SET SESSION sql_mode = 'GLOBAL'", None),
-            ("UPDATE t SET global = 1; DROP DATABASE app;", None),
+            ("UPDATE t SET a = 1, global = 1; DROP DATABASE app;", None),
             ("", None),
         ] {
             assert_eq!(find(query.as_bytes()).as_deref(), words, "{query}");

@@ -5,22 +5,18 @@ use std::io;
 use parking_lot::Mutex;
 use quorate_net::BoxIo;
 use quorate_proxy::unknown_outcome_error;
-use quorate_sql::{SqlTokenizer, StatementKind};
 use tokio::io::{AsyncWriteExt, BufReader, BufWriter, ReadHalf, WriteHalf, split};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::commits::CommitTracker;
 use super::{ClientFailure, CriticalPoint, Traffic};
-use crate::demo::packet::RawPacket;
+use crate::demo::packet::{
+    COM_QUERY, COM_QUIT, COM_STMT_CLOSE, COM_STMT_PREPARE, COM_STMT_SEND_LONG_DATA, RawPacket,
+};
 use crate::demo::proxy::PROXY;
 use crate::machine::demo_control::NodeFault;
 
-const COM_QUIT: u8 = 0x01;
-const COM_QUERY: u8 = 0x03;
-const COM_STMT_PREPARE: u8 = 0x16;
-const COM_STMT_EXECUTE: u8 = 0x17;
-const COM_STMT_SEND_LONG_DATA: u8 = 0x18;
-const COM_STMT_CLOSE: u8 = 0x19;
 /// Enough of a query for [`unknown_outcome_error`].
 const QUERY_START_BYTES: usize = 16;
 
@@ -30,10 +26,8 @@ struct SessionState {
     login: Option<RawPacket>,
     /// When the client sent the request whose response has not begun yet.
     waiting_since: Option<Instant>,
-    /// The statement whose result is the next packet.
-    statement: Option<StatementKind>,
+    commits: CommitTracker,
     query_start: Vec<u8>,
-    has_uncommitted_rows: bool,
     withholds_commit: bool,
     /// Whether the client has left, or has just got an error.
     expects_close: bool,
@@ -89,16 +83,10 @@ impl<'a> ObservedSession<'a> {
     async fn forward_requests(&self, from: ReadHalf<BoxIo>, mut to: WriteHalf<BoxIo>, node: u16) {
         let mut from = BufReader::new(from);
         while let Ok(packet) = RawPacket::read(&mut from).await {
-            match packet.command() {
-                Some(COM_QUIT) => self.state.lock().expects_close = true,
-                None | Some(COM_STMT_SEND_LONG_DATA | COM_STMT_CLOSE) => {}
-                Some(command) => {
-                    if let Some(point) = self.on_command(command, packet.query(), node)
-                        && let Some(released) = self.traffic.enter_trap(point, node)
-                    {
-                        let _ = released.await;
-                    }
-                }
+            if let Some(point) = self.on_request(&packet, node)
+                && let Some(released) = self.traffic.enter_trap(point, node)
+            {
+                let _ = released.await;
             }
             // If the node has closed the connection, the other direction still delivers its last error.
             let _ = to.write_all(packet.bytes()).await;
@@ -155,46 +143,32 @@ impl<'a> ObservedSession<'a> {
         Some(error)
     }
 
-    /// Returns the point that the session has reached, if the command executes a statement.
-    fn on_command(&self, command: u8, query: &[u8], node: u16) -> Option<CriticalPoint> {
-        self.begin_request();
-        let mut traffic = self.traffic.state.lock();
-        traffic.last_use.insert(node, Instant::now());
-        drop(traffic);
+    /// Returns the point that the session has reached, if the packet executes a statement.
+    fn on_request(&self, packet: &RawPacket, node: u16) -> Option<CriticalPoint> {
+        let (command, query) = (packet.command()?, packet.query());
+        match command {
+            COM_QUIT => self.state.lock().expects_close = true,
+            COM_STMT_SEND_LONG_DATA | COM_STMT_CLOSE => {}
+            _ => {
+                self.begin_request();
+                let last_use = &mut self.traffic.state.lock().last_use;
+                last_use.insert(node, Instant::now());
+            }
+        }
         if matches!(command, COM_QUERY | COM_STMT_PREPARE) {
             self.traffic.record_query(query);
         }
-        let kind = match command {
-            COM_QUERY => Some(StatementKind::of(SqlTokenizer::new(query, true))),
-            COM_STMT_EXECUTE => Some(StatementKind::Other),
-            _ => None,
-        };
         let state = &mut *self.state.lock();
-        self.set_statement(state, kind);
         state.query_start = query[..query.len().min(QUERY_START_BYTES)].to_vec();
-        state.has_uncommitted_rows &= kind != Some(StatementKind::Rollback);
-        Some(match kind? {
-            _ if !state.has_uncommitted_rows => CriticalPoint::Statement,
-            StatementKind::Commit => CriticalPoint::BeforeCommit,
-            _ => CriticalPoint::InTransaction,
-        })
+        self.track(state, |commits| commits.on_request(packet))
     }
 
     /// Returns whether the packet confirms a commit.
     fn on_response(&self, packet: &RawPacket) -> bool {
         let state = &mut *self.state.lock();
         state.expects_close |= self.record_error(packet);
-        let (statement, ok) = (state.statement, packet.ok());
-        let has_more_results = ok.as_ref().is_some_and(|ok| ok.has_more_results);
-        self.set_statement(state, statement.filter(|_| has_more_results));
-        let (Some(kind), Some(ok)) = (statement, ok) else {
-            return false;
-        };
-        // A procedure reports only the rows of its last statement.
-        let has_rows =
-            ok.has_changed_rows || state.has_uncommitted_rows || kind == StatementKind::Call;
-        state.has_uncommitted_rows = has_rows && ok.is_in_transaction;
-        has_rows && !ok.is_in_transaction
+        let omits_eof = state.login.as_ref().is_some_and(RawPacket::declines_eof);
+        self.track(state, |commits| commits.on_response(packet, omits_eof))
     }
 
     /// Returns whether the packet is an error.
@@ -211,10 +185,18 @@ impl<'a> ObservedSession<'a> {
         true
     }
 
-    fn set_statement(&self, state: &mut SessionState, statement: Option<StatementKind>) {
-        let previous = std::mem::replace(&mut state.statement, statement);
+    /// Updates the session's tracker, and the program's count of running statements.
+    fn track<T>(
+        &self,
+        state: &mut SessionState,
+        update: impl FnOnce(&mut CommitTracker) -> T,
+    ) -> T {
+        let was_running = state.commits.is_running_statement();
+        let result = update(&mut state.commits);
         let running = &mut self.traffic.state.lock().running_statements;
-        *running = *running + u64::from(statement.is_some()) - u64::from(previous.is_some());
+        *running =
+            *running + u64::from(state.commits.is_running_statement()) - u64::from(was_running);
+        result
     }
 
     fn begin_request(&self) {
@@ -240,7 +222,7 @@ impl<'a> ObservedSession<'a> {
 impl Drop for ObservedSession<'_> {
     fn drop(&mut self) {
         let (was_waiting, state) = (self.end_request(), &mut *self.state.lock());
-        self.set_statement(state, None);
+        self.track(state, std::mem::take);
         let failure = match was_waiting {
             _ if state.withholds_commit => ClientFailure::LostAfterCommit,
             _ if state.expects_close => return,
