@@ -29,6 +29,7 @@ pub fn healthy_view() -> ClusterView {
             program_version: "0.2.0".to_owned(),
             host: format!("db{id}"),
             service: ServiceHealth {
+                read_write_address: format!("db{id}.example:7010"),
                 connections: 12,
                 connections_max: 131,
                 disk_free_bytes: Some(310 << 30),

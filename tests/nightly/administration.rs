@@ -208,6 +208,9 @@ async fn shared_setting_overrides_the_files_until_it_is_reset() {
         ),
         (&["reset", "max_allowed_packet"], "8388608", "file"),
         (&["set", "init_connect", text], text, "cluster"),
+        (&["set", "tmp_table_size", "2M"], "2097152", "cluster"),
+        (&["set", "sort_buffer_size", "1M"], "1048576", "cluster"),
+        (&["reset", "sort_buffer_size"], "262144", "default"),
         (&["reset", "max_connections"], "1000", "default"),
         (&["reset", "time_zone"], "SYSTEM", "default"),
     ] {
@@ -230,12 +233,22 @@ async fn shared_setting_overrides_the_files_until_it_is_reset() {
         ["wait_timeout", "0"],
         ["wait_timeout", "10m"],
         ["init_connect", "DEFAULT"],
+        ["init_connect", "DO 1; SET NAMS utf8mb4"],
+        ["general_log_file", "/tmp/x"],
     ] {
         assert_eq!(
             run(&cluster, replica, &["settings", "set", name, value]),
             None
         );
     }
+    let report = run(
+        &cluster,
+        replica,
+        &["settings", "set", "tmp_table_size", "3M"],
+    );
+    assert_eq!(report.unwrap()["old_value"], "2097152");
+    let history = run(&cluster, replica, &["history"]).unwrap().to_string();
+    assert!(history.contains("2097152 to 3145728") && !history.contains("DO '"));
     expect_lockout_to_be_reverted(&cluster).await;
     cluster.stop();
 }

@@ -385,6 +385,13 @@ impl ConfigValidator<'_> {
                 "must be between 1 and 1024",
             );
         }
+        if let Some(Err(error)) = mysqld
+            .initial_version
+            .as_deref()
+            .map(quorate_mysqld::Version::parse)
+        {
+            self.report("mysqld.initial_version", format!("is invalid: {error}"));
+        }
         self.check_service_manager(mysqld);
         for option in &mysqld.extra {
             if !option.starts_with("--") {
@@ -393,12 +400,7 @@ impl ConfigValidator<'_> {
                 continue;
             }
             if quorate_mysqld::conflicts_with_quorate(option) {
-                let advice = match replacing_key(option) {
-                    Some(key) => format!(": set `{key}` instead"),
-                    None => {
-                        ", because replication or durability depends on it: remove it".to_owned()
-                    }
-                };
+                let advice = advice_for_reserved(option);
                 let message =
                     format!("contains `{option}`, but Quorate manages this option{advice}");
                 self.report("mysqld.extra", message);
@@ -504,17 +506,20 @@ impl ConfigValidator<'_> {
     }
 }
 
-/// Returns the config key that takes the place of a reserved mysqld option.
-fn replacing_key(option: &str) -> Option<&'static str> {
-    Some(match quorate_mysqld::variable_name(option).as_str() {
-        "innodb_buffer_pool_size" => "mysqld.buffer_pool",
-        "replica_parallel_workers" => "mysqld.replica_parallel_workers",
-        "port" => "mysqld.port",
-        "socket" => "mysqld.socket",
-        "bind_address" => "listen.read_write",
-        "datadir" => "dir",
-        _ => return None,
-    })
+/// Returns the end of the message about a reserved mysqld option. Applications that reach mysqld's own port or socket
+/// bypass the node, so the advice must not lead there.
+fn advice_for_reserved(option: &str) -> &'static str {
+    match quorate_mysqld::variable_name(option).as_str() {
+        "innodb_buffer_pool_size" => ": set `mysqld.buffer_pool` instead",
+        "replica_parallel_workers" => ": set `mysqld.replica_parallel_workers` instead",
+        "port" | "bind_address" => ": set the applications' address in `listen.read_write` instead",
+        "socket" => {
+            ": remove it. For applications to keep this socket, list it under `read_write` in the config file of a \
+             standalone proxy"
+        }
+        "datadir" => ": remove it, and move the data to the subdirectory `mysql` of `dir`",
+        _ => ", because replication or durability depends on it: remove it",
+    }
 }
 
 /// Returns the addresses to advertise to other nodes. They cannot connect to a wildcard listen

@@ -146,6 +146,10 @@ pub struct MysqldConfig {
     pub binary: Option<PathBuf>,
     /// The file in which mysqld keeps the master keys for encrypted tables. Default: no keyring.
     pub keyring: Option<PathBuf>,
+    /// A version of the MySQL series that the node uses while neither its data nor a peer shows one. Default: any.
+    pub initial_version: Option<String>,
+    /// mysqld's system time zone until the cluster has one, as a value of `TZ`. Default: the machine's.
+    pub initial_time_zone: Option<String>,
     /// The TCP port on which mysqld listens, on the loopback interface.
     pub port: u16,
     /// Path of mysqld's Unix socket. Default: `mysql.sock` in `dir`, filled in by [`Config::load`].
@@ -544,6 +548,17 @@ impl Config {
         match self.witness {
             true => String::new(),
             false => format!("127.0.0.1:{}", self.mysqld.port),
+        }
+    }
+
+    /// Returns the read-write port for applications. In place of a wildcard, it has the host by which the peers know this
+    /// node, which the generated certificate names.
+    #[must_use]
+    pub fn read_write_address(&self) -> String {
+        let (listen, peer) = (&self.listen.read_write, self.advertised.gate.to_string());
+        match (listen.port(), peer.rsplit_once(':')) {
+            (Some(port), Some((host, _))) if !listen.is_advertisable() => format!("{host}:{port}"),
+            _ => listen.to_string(),
         }
     }
 

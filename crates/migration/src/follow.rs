@@ -31,6 +31,7 @@ mod testing;
 mod throttle;
 
 use self::copy::InitialDataCopyArgs;
+pub use self::server::connect_for_inspection;
 use self::skip::SkipTransactionArgs;
 use self::start::StartReplicationArgs;
 use self::status::StatusArgs;

@@ -15,6 +15,7 @@
 //!   it.
 //! - No binlog file is modified while a process may still have the data directory open.
 
+mod adoption;
 mod binlog;
 mod child;
 mod files;
@@ -24,6 +25,7 @@ mod run;
 mod session;
 mod settings;
 
+pub use adoption::{AdoptedOptions, ChangedOption};
 pub use binlog::discarded::prune_discarded;
 pub use binlog::error::RepairError;
 pub use binlog::files::LocalBinlogs;
@@ -45,6 +47,7 @@ pub use binlog::scan_summary::{
 };
 pub use child::child_command;
 pub use files::lock::{FileLock, machine_lock};
+pub use files::original_files::OriginalFiles;
 pub use files::replace::{replace_file, sync_dir, sync_tree, wait_for_disk};
 pub use host::marker::{DatadirMarker, MarkerParseError};
 pub use host::{
@@ -91,6 +94,7 @@ pub use session::disk_waits::DiskWaits;
 pub use session::events::{ScheduledEvent, disabled_on_replica};
 pub use session::external_source::{SourceAddress, SourceConnectError};
 pub use session::initial_accounts::{InitialAccounts, InitializationMarker};
+pub use session::inspection::{ServerAccount, ServerDescription};
 pub use session::new_account::NewAccount;
 pub use session::open_transactions::OpenTransaction;
 pub use session::preflight::{PreflightFinding, ServerFacts, Severity, compare_facts};
@@ -117,8 +121,9 @@ pub use settings::history::{
 pub use settings::option_values::{as_variable_value, is_same_value, option_value};
 pub use settings::options::{conflicts_with_quorate, variable_name};
 pub use settings::shared::{
-    SharedSettings, is_replica_override, is_shared_setting, linked_settings,
-    setting_for_apply_error, with_replica_overrides,
+    SharedSettings, is_number_or_switch, is_replica_override, is_secret_setting,
+    is_shareable_setting, is_shared_setting, linked_settings, setting_for_apply_error,
+    with_replica_overrides,
 };
 pub use settings::{
     MysqldSettings, SettingViolation, default_parallel_workers, validate_variables,

@@ -7,6 +7,7 @@
 
 pub(crate) mod accounts;
 pub(crate) mod admin;
+mod application_logins;
 pub(crate) mod applier;
 pub(crate) mod applier_activity;
 pub(crate) mod apply_cost;
@@ -25,6 +26,7 @@ pub(crate) mod external_source;
 pub(crate) mod filters;
 pub(crate) mod foreign_keys;
 pub(crate) mod initial_accounts;
+pub(crate) mod inspection;
 pub(crate) mod new_account;
 pub(crate) mod open_transactions;
 pub(crate) mod password_hash;

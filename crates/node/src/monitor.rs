@@ -2,8 +2,10 @@
 
 mod commit_locks;
 mod configuration;
+mod direct_sessions;
 mod discarded_transactions;
 mod disk_reserve;
+mod init_connect;
 mod node_accounts;
 mod outdated_secrets;
 mod scheduled_events;
@@ -26,5 +28,7 @@ pub(crate) fn start<N: Net, H: Host>(checks: &mut CheckRunner<'_, N, H>) {
     checks.spawn(discarded_transactions::DiscardedTransactionScan);
     checks.spawn(scheduled_events::EventRecordRefresh::load(context));
     checks.spawn(configuration::ConfigurationCheck::default());
+    checks.spawn(direct_sessions::DirectSessionCheck::default());
+    checks.spawn(init_connect::InitConnectCheck::default());
     checks.spawn(views::ViewCacheRefresh::<H>::new());
 }

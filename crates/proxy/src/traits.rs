@@ -412,6 +412,9 @@ pub type ConnectionPermit = Box<dyn Send + Sync>;
 /// Inspects and controls the client sessions of this node's mysqld. Sessions are identified by the
 /// connection ID in the server's greeting.
 pub trait MysqldSessionControl: Send + Sync + 'static {
+    /// Records that the session with this id belongs to the gate. Called before its client logs in.
+    fn on_session_started(&self, _id: u32) {}
+
     /// Makes one attempt to kill the session, which then executes nothing more and is disconnected.
     /// A commit that is already in the binlog keeps waiting for its ACK.
     ///

@@ -3,13 +3,17 @@
 use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
+use quorate_client::cluster::address::{NodeAddressArgs, parse_node_address};
 use quorate_client::files::password::read_password_file as password_in;
 use quorate_client::output::json::OutputArgs;
 use quorate_config::Config;
-use quorate_mysqld::NewAccount;
+use quorate_mysql_wire::ConnectOptions;
+use quorate_mysqld::{AdminSession, NewAccount};
+use quorate_net::{Endpoint, TokioNet};
 use quorate_types::Secret;
 use serde::Serialize;
 
+use crate::machine::client_options::{port_tls, read_write_address};
 use crate::machine::local_mysqld::{STATEMENT_TIMEOUT, connect_as_root, ensure_primary};
 use crate::machine::password_prompt::read_password;
 
@@ -17,9 +21,9 @@ const ER_CANNOT_USER: u16 = 1396;
 
 /// Create a MySQL account for an application or an administrator.
 ///
-/// Run this on the primary's machine, as the user that runs the node. The password is prompted for,
-/// or read from standard input. This command works only while MySQL's `root` account has no
-/// password, as in a new cluster.
+/// With --user, it logs in through the read-write port, from any machine. Otherwise run it on the primary's machine, where it
+/// logs in as MySQL's `root` without a password, as in a new cluster. Passwords are prompted for, or read from standard input:
+/// first that of --user, and then the new one.
 #[derive(Debug, clap::Args)]
 pub(crate) struct AccountArgs {
     /// Path to the node's config file.
@@ -49,6 +53,18 @@ pub(crate) struct AccountArgs {
     /// users [default: prompt for the password]
     #[arg(long, value_name = "FILE")]
     pub(crate) password_file: Option<PathBuf>,
+    /// Log in as this administrator, such as the account from --dba. `root` works only on the primary's machine.
+    #[arg(long, value_name = "NAME", requires = "addr")]
+    user: Option<String>,
+    /// Read the password of --user from this file [default: prompt for the password].
+    #[arg(long, value_name = "FILE", requires = "user")]
+    user_password_file: Option<PathBuf>,
+    /// With --user, the gRPC address of any node [default: as for `quorate status`].
+    #[arg(long, value_name = "HOST:PORT", value_parser = parse_node_address, requires = "user")]
+    addr: Option<Endpoint>,
+    /// With --user, the directory with the cluster's ca.pem.
+    #[arg(long, value_name = "DIR", requires = "user")]
+    certs: Option<PathBuf>,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -75,21 +91,51 @@ impl CreatedAccountReport {
     }
 }
 
+/// Returns an administrator's session on the primary, and the number of the read-write port.
+async fn log_in(args: &AccountArgs) -> anyhow::Result<(AdminSession, Option<u16>)> {
+    let password = match (&args.user, &args.user_password_file) {
+        (None, _) => Secret::default(),
+        (Some(_), Some(file)) => password_in(file)?,
+        (Some(user), None) => {
+            eprintln!("Logging in as {user}.");
+            read_password(false)?
+        }
+    };
+    let remote_user = args.user.clone().filter(|user| user != "root");
+    if let Some((user, addr)) = remote_user.zip(args.addr.clone()) {
+        let certs = args.certs.clone();
+        let node = NodeAddressArgs { addr, certs };
+        let address = read_write_address(&node).await;
+        let login = ConnectOptions {
+            user,
+            password,
+            tls: Some(port_tls(&node, &address)?),
+            ..ConnectOptions::default()
+        };
+        let session = AdminSession::open(&TokioNet, &address, &login);
+        let session = tokio::time::timeout(STATEMENT_TIMEOUT, session).await;
+        let session = session.with_context(|| format!("{address} did not respond"))??;
+        return Ok((session, address.port()));
+    }
+    let config = Config::load(&args.config)
+        .context("on a machine without a node, pass an administrator's login as --user")?;
+    ensure!(
+        !config.witness,
+        "this node is a witness and has no MySQL server; run the command on another node"
+    );
+    let denied_hint = "MySQL refuses root; to enter its password, pass --user root";
+    let mut root = connect_as_root(&config, password, denied_hint).await?;
+    ensure_primary(&config, &mut root).await?;
+    Ok((root, config.listen.read_write.port()))
+}
+
 pub(crate) async fn run(args: &AccountArgs) -> anyhow::Result<()> {
     ensure!(
         !args.database.eq_ignore_ascii_case("mysql"),
         "write access to the `mysql` database would let the account grant itself any privilege; \
          choose another database"
     );
-    let config = Config::load(&args.config)?;
-    ensure!(
-        !config.witness,
-        "this node is a witness and has no MySQL server; run the command on another node"
-    );
-    let denied_hint = "the MySQL root account has a password; on the primary's machine, run \
-         `quorate sql --local -- -p` and execute CREATE USER instead";
-    let mut root = connect_as_root(&config, Secret::default(), denied_hint).await?;
-    ensure_primary(&config, &mut root).await?;
+    let (mut admin, read_write_port) = Box::pin(log_in(args)).await?;
     let account = NewAccount {
         name: args.name.clone(),
         password: match &args.password_file {
@@ -101,10 +147,11 @@ pub(crate) async fn run(args: &AccountArgs) -> anyhow::Result<()> {
     let create = async {
         match args.dba {
             true => {
-                root.create_administrator(&account.name, &account.password)
+                admin
+                    .create_administrator(&account.name, &account.password)
                     .await
             }
-            false => root.create_account(&account).await,
+            false => admin.create_account(&account).await,
         }
     };
     tokio::time::timeout(STATEMENT_TIMEOUT, create)
@@ -134,8 +181,7 @@ pub(crate) async fn run(args: &AccountArgs) -> anyhow::Result<()> {
     let report = CreatedAccountReport {
         name: account.name,
         database: account.database,
-        // A validated listen address always has a port.
-        read_write_port: config.listen.read_write.port().unwrap_or_default(),
+        read_write_port: read_write_port.unwrap_or_default(),
     };
     args.output.print(&report, CreatedAccountReport::format)
 }

@@ -13,7 +13,6 @@ use quorate_backup::restore::RestoreArgs;
 use quorate_migration::follow::FollowCommand;
 
 use crate::account::AccountArgs;
-use crate::add_proxy::AddProxyArgs;
 use crate::alter::AlterArgs;
 use crate::certs::CertsArgs;
 use crate::check::CheckArgs;
@@ -23,6 +22,8 @@ use crate::drill::DrillArgs;
 use crate::history::HistoryArgs;
 use crate::init::InitArgs;
 use crate::init::add_node::AddNodeArgs;
+use crate::init::add_proxy::AddProxyArgs;
+use crate::install::InstallArgs;
 use crate::load::DumpImportArgs;
 use crate::manual::ManualArgs;
 use crate::members::MembersCommand;
@@ -107,6 +108,7 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Log(LogCommand),
     Init(InitArgs),
+    Install(InstallArgs),
     Manual(ManualArgs),
     Backup(Box<BackupArgs>),
     Archive(ArchiveArgs),

@@ -79,7 +79,7 @@ async fn check(args: &CheckArgs) -> anyhow::Result<()> {
     };
     findings.extend(check_disk_space(&config));
     findings.extend(buffer_pool::check(&config));
-    findings.extend(parts::check_initial_copy(&config));
+    findings.extend(parts::check_before_start(&config));
     findings.extend(paths::check_paths(&config));
     findings.extend(access::check_permissions(&config));
     facts.insert(

@@ -69,14 +69,22 @@ fn parse_with(
     let mut failure_note = String::new();
     let parsed = ParsedCommandLine::new(&words)?;
     let certs = if parsed.needs_address {
-        let (found, addresses) = find_addresses(search, &parsed).map_err(|error| {
-            clap::Error::raw(ErrorKind::MissingRequiredArgument, format!("{error:#}\n"))
-        })?;
+        let (found, addresses, has_responded) =
+            find_addresses(search, &parsed).map_err(|error| {
+                clap::Error::raw(ErrorKind::MissingRequiredArgument, format!("{error:#}\n"))
+            })?;
         let source = &found.source;
         if parsed.is_read_only() {
             failure_note = format!("quorate: the address came from {source}\n");
         } else {
             eprintln!("quorate: using {addresses} from {source}");
+        }
+        if !has_responded {
+            let all: Vec<_> = found.addresses.iter().map(Endpoint::to_string).collect();
+            failure_note += &format!(
+                "quorate: no node responded, of {}. Check that they run, and that this machine can reach them\n",
+                all.join(", ")
+            );
         }
         insert_option(&mut words, "--addr", addresses.as_ref());
         found.certs
@@ -181,11 +189,11 @@ impl ParsedCommandLine {
 }
 
 /// Searches for the cluster. Returns it with the value for `--addr`: all addresses if the command
-/// takes a list, otherwise the first one that responds.
+/// takes a list, otherwise the first one that responds. The last value is false if several were tried in vain.
 fn find_addresses(
     search: &ClusterDiscoverySources,
     parsed: &ParsedCommandLine,
-) -> anyhow::Result<(FoundCluster, String)> {
+) -> anyhow::Result<(FoundCluster, String, bool)> {
     let mut found = search.find()?;
     if !parsed.may_use_peer() {
         found.exclude_peers();
@@ -193,20 +201,21 @@ fn find_addresses(
     found.certs = explicit_certs(parsed.leaf())
         .map(Path::to_owned)
         .or(found.certs);
-    let addresses = if parsed.takes_address_list() {
+    let (addresses, has_responded) = if parsed.takes_address_list() {
         let addresses: Vec<_> = found.addresses.iter().map(Endpoint::to_string).collect();
-        addresses.join(",")
+        (addresses.join(","), true)
     } else {
         let mut runtime = tokio::runtime::Builder::new_current_thread();
         let runtime = runtime.enable_all().build()?;
         let chosen = runtime.block_on(found.choose_address());
         // Do not wait for a name lookup that has timed out.
         runtime.shutdown_background();
-        chosen
-            .context("the list of addresses is empty")?
-            .to_string()
+        // With the first address, the command reports the failure or waits.
+        let address = chosen.or(found.addresses.first());
+        let address = address.context("the list of addresses is empty")?;
+        (address.to_string(), chosen.is_some())
     };
-    Ok((found, addresses))
+    Ok((found, addresses, has_responded))
 }
 
 fn explicit_certs(arguments: &ArgMatches) -> Option<&Path> {

@@ -2,18 +2,22 @@
 //! nodes that join it later.
 //!
 //! Everything is written to one *cluster directory*, with a subdirectory for each machine. The
-//! command contacts no other machine; it prints the shell commands that install the files.
+//! command changes no other machine; it prints the shell commands that install the files.
 
 mod add;
 pub(crate) mod add_node;
+pub(crate) mod add_proxy;
 mod instructions;
 mod node_config;
 mod operations;
 mod report;
+mod source;
 
+use std::collections::BTreeSet;
 use std::io::{ErrorKind, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 
+use add_proxy::ProxySpec;
 use anyhow::{Context, ensure};
 use quorate_client::files::access::create_private_dir;
 use quorate_client::files::ca::{self, CertificateAuthority, GeneratedFile};
@@ -22,6 +26,8 @@ use quorate_client::files::password::DRILL_PASSWORD_FILE;
 use quorate_client::output::json::OutputArgs;
 use quorate_config::Secrets;
 use report::GeneratedClusterFilesReport;
+use source::SourceServer;
+use source::instructions::{ACCOUNTS_FILE, FOLLOWER_FILE, LOCAL_PROXY};
 
 /// Generate the config files, certificates and passwords for a new cluster, and print the setup
 /// steps.
@@ -29,6 +35,9 @@ use report::GeneratedClusterFilesReport;
 /// Each node gets a directory with its config file, certificates and passwords. The backup host
 /// gets a directory too. The top-level directory holds client certificates for administrators and
 /// for monitoring, and the key of the certificate authority (CA), which signs further certificates.
+///
+/// With --from, also reads the options of a running MySQL server, lists what will not work in a cluster, and prints the steps
+/// that move its data. The server is not changed.
 ///
 /// With --add, generates the files for machines that join an existing cluster. All nodes then get a
 /// new certificate for their application ports that includes the new machines. The old certificate
@@ -55,6 +64,16 @@ pub(crate) struct InitArgs {
     /// loopback.
     #[arg(long)]
     prometheus: bool,
+    /// Also generate the files of a standalone proxy with this name, for an application. Can be repeated.
+    #[arg(long, value_name = "NAME", value_parser = add_proxy::parse_name, conflicts_with_all = ["add", "add_witness"])]
+    proxy: Vec<String>,
+    /// Take over the configuration of the server that this file describes, as for `quorate follow`: a [sql] section with address,
+    /// user and password. The address may be the path of a socket.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["add", "add_witness"])]
+    from: Option<PathBuf>,
+    /// The system time zone of that server, such as Europe/Berlin [default: the zone that has the same offsets].
+    #[arg(long, value_name = "ZONE", requires = "from")]
+    time_zone: Option<String>,
     /// Output directory, which must be new or empty. With --add, the directory that was generated
     /// for the cluster.
     #[arg(long, value_name = "DIR", default_value = "cluster")]
@@ -63,7 +82,17 @@ pub(crate) struct InitArgs {
     output: OutputArgs,
 }
 
-pub(crate) fn run(args: &InitArgs) -> anyhow::Result<()> {
+/// The description of a new cluster.
+#[derive(Default)]
+struct ClusterPlan<'a> {
+    machines: &'a [NodeIdHostAndRole],
+    prometheus: bool,
+    proxies: &'a [String],
+    /// The server whose configuration it takes over, and the file that describes that server.
+    source: Option<(&'a SourceServer, &'a Path)>,
+}
+
+pub(crate) async fn run(args: &InitArgs) -> anyhow::Result<()> {
     if !args.add.is_empty() || args.add_witness.is_some() {
         return add::run(args);
     }
@@ -73,9 +102,36 @@ pub(crate) fn run(args: &InitArgs) -> anyhow::Result<()> {
         false => (args.hosts.clone(), args.witness.clone()),
     };
     let machines = hosts::parse_new_cluster(&hosts, witness.as_deref())?;
-    let files = generate(&args.out, &machines, args.prometheus)?;
-    let instructions = instructions::render(&args.out, &machines, args.prometheus);
-    let report = GeneratedClusterFilesReport::new(&args.out, &machines, files, instructions);
+    let mut names = Vec::from_iter(args.proxy.iter().map(String::as_str));
+    names.extend(args.from.as_ref().map(|_| LOCAL_PROXY));
+    ensure!(
+        BTreeSet::from_iter(&names).len() == names.len(),
+        "each proxy needs another name, and with --from, `{LOCAL_PROXY}` is taken"
+    );
+    let source = match &args.from {
+        Some(file) => Some(
+            Box::pin(SourceServer::inspect(
+                file,
+                &machines,
+                args.time_zone.as_deref(),
+            ))
+            .await?,
+        ),
+        None => None,
+    };
+    let plan = ClusterPlan {
+        machines: &machines,
+        prometheus: args.prometheus,
+        proxies: &args.proxy,
+        source: source.as_ref().zip(args.from.as_deref()),
+    };
+    generate(&args.out, &plan)?;
+    let (files, instructions) = (
+        list_files(&args.out)?,
+        instructions::render(&args.out, &plan),
+    );
+    let report = GeneratedClusterFilesReport::new(&args.out, &machines, files, instructions)
+        .with_source(source.as_ref());
     args.output
         .print(&report, GeneratedClusterFilesReport::format)
 }
@@ -133,16 +189,13 @@ fn ensure_empty(out: &Path) -> anyhow::Result<()> {
 /// The name of a subdirectory to generate, and its files.
 type GeneratedDir = (String, Vec<GeneratedFile>);
 
-/// Writes the cluster directory. Returns the paths of its files, relative to `out`.
-fn generate(
-    out: &Path,
-    machines: &[NodeIdHostAndRole],
-    prometheus: bool,
-) -> anyhow::Result<Vec<PathBuf>> {
+/// Writes the cluster directory.
+fn generate(out: &Path, plan: &ClusterPlan<'_>) -> anyhow::Result<()> {
+    let (machines, prometheus) = (plan.machines, plan.prometheus);
     // Generate all keys and certificates before writing anything.
     let (authority, mut shared) = CertificateAuthority::generate()?;
     let monitoring_cert = authority.issue_read_only("monitoring")?;
-    let mut dirs = node_dirs(&authority, &shared[0], machines, prometheus)?;
+    let mut dirs = node_dirs(&authority, &shared[0], plan)?;
     let mut extra_dirs = vec![(
         "backup".to_owned(),
         operations::backup_files(&authority, machines)?,
@@ -160,27 +213,76 @@ fn generate(
     shared.extend(monitoring_cert);
     shared.push(operations::client_config(machines));
     let secrets = Secrets::generate()?;
+    if let Some((source, _)) = plan.source {
+        let follower = operations::follower_config(machines, &secrets);
+        shared.push((FOLLOWER_FILE.to_owned(), follower, 0o600));
+        if !source.account_sql.is_empty() {
+            let sql = format!("SET NAMES utf8mb4;\n{}", source.account_sql);
+            shared.push((ACCOUNTS_FILE.to_owned(), sql, 0o600));
+        }
+    }
 
     let is_new = !out.exists();
     let written = write(out, &shared, &dirs).and_then(|()| {
         for machine in machines {
             secrets.save(&out.join(machine.dir_name()).join("secrets.toml"))?;
         }
-        Ok(())
+        generate_proxies(out, plan)
     });
     if written.is_err() {
         // Remove the partial output, which would only block the next attempt.
         for (name, ..) in &shared {
             let _ = std::fs::remove_file(out.join(name));
         }
-        for (name, _) in &dirs {
+        let proxies = plan
+            .proxies
+            .iter()
+            .map(String::as_str)
+            .chain(["ca", LOCAL_PROXY]);
+        let proxies = proxies.map(|name| format!("proxy-{name}"));
+        for name in dirs.into_iter().map(|(name, _)| name).chain(proxies) {
             let _ = std::fs::remove_dir_all(out.join(name));
         }
         if is_new {
             let _ = std::fs::remove_dir(out);
         }
     }
-    written.map(|()| relative_paths(&shared, &dirs, machines))
+    written
+}
+
+fn generate_proxies(out: &Path, plan: &ClusterPlan<'_>) -> anyhow::Result<()> {
+    let for_application = plan.proxies.iter().map(|name| ProxySpec {
+        name,
+        ..ProxySpec::default()
+    });
+    // On a node's machine, that node's name can resolve to a loopback address, which the proposed accounts do not match.
+    let local = plan.source.map(|(source, _)| ProxySpec {
+        name: LOCAL_PROXY,
+        nodes: &[],
+        hosts: plan
+            .machines
+            .iter()
+            .map(|it| (it.id, source.addresses.host_of(it)))
+            .collect(),
+        read_write: source.local_addresses(),
+    });
+    let mut specs = for_application.chain(local);
+    specs.try_for_each(|spec| add_proxy::generate(out, &spec).map(drop))
+}
+
+/// Returns the paths of all files in `out`, relative to it.
+fn list_files(out: &Path) -> std::io::Result<Vec<PathBuf>> {
+    let (mut files, mut dirs) = (Vec::new(), vec![PathBuf::new()]);
+    while let Some(dir) = dirs.pop() {
+        for entry in out.join(&dir).read_dir()? {
+            let path = dir.join(entry?.file_name());
+            match out.join(&path).is_dir() {
+                true => dirs.push(path),
+                false => files.push(path),
+            }
+        }
+    }
+    Ok(files)
 }
 
 /// Returns the paths of the generated files and of the new nodes' secrets files, relative to the
@@ -203,16 +305,20 @@ fn relative_paths(
 fn node_dirs(
     authority: &CertificateAuthority,
     ca: &GeneratedFile,
-    machines: &[NodeIdHostAndRole],
-    prometheus: bool,
+    plan: &ClusterPlan<'_>,
 ) -> anyhow::Result<Vec<GeneratedDir>> {
-    let hosts = machines.iter().map(|machine| machine.host.to_string());
-    let app_cert = authority.issue_applications(hosts.collect())?;
+    let machines = plan.machines;
+    let mut hosts: Vec<_> = machines.iter().map(|it| it.host.to_string()).collect();
+    // The node on an existing server's machine listens on its address, and reports that to clients.
+    let addresses = plan.source.map(|(source, _)| &source.addresses);
+    let address = addresses.and_then(|it| Some(it.nodes.get(&it.source_node?)?.to_string()));
+    hosts.extend(address.filter(|address| !hosts.contains(address)));
+    let app_cert = authority.issue_applications(hosts)?;
     // Reuse the secrets generator to get a strong password for the drill account.
     let drill_password = Secrets::generate()?.control.expose().to_owned() + "\n";
     let mut dirs = Vec::new();
     for machine in machines {
-        let config = node_config::render(machine, machines, prometheus);
+        let config = node_config::render(machine, plan);
         let mut files = vec![
             ("node.toml".to_owned(), config, 0o644),
             (
@@ -244,7 +350,11 @@ fn write(out: &Path, shared: &[GeneratedFile], dirs: &[GeneratedDir]) -> anyhow:
 #[cfg(test)]
 pub(crate) fn test_cluster(out: &Path, hosts: &[&str]) {
     let hosts: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
-    generate(out, &hosts::parse_new_cluster(&hosts, None).unwrap(), false).unwrap();
+    let plan = ClusterPlan {
+        machines: &hosts::parse_new_cluster(&hosts, None).unwrap(),
+        ..ClusterPlan::default()
+    };
+    generate(out, &plan).unwrap();
 }
 
 #[cfg(test)]

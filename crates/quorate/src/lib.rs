@@ -15,7 +15,6 @@
 extern crate quorate_client;
 
 mod account;
-mod add_proxy;
 mod alter;
 mod args;
 mod certs;
@@ -26,6 +25,7 @@ mod demo;
 mod drill;
 mod history;
 mod init;
+mod install;
 mod load;
 mod machine;
 mod manual;
@@ -108,7 +108,8 @@ fn execute(command: Command) -> anyhow::Result<()> {
         Command::Verify(args) => block_on(verify::run(&args)),
         Command::Certs(args) => certs::run(&args),
         Command::Log(LogCommand::Compact(args)) => compact::run(&args),
-        Command::Init(args) => init::run(&args),
+        Command::Init(args) => block_on(init::run(&args)),
+        Command::Install(args) => block_on(install::run(&args)),
         Command::Manual(args) => manual::run(&args, &command_line::definition()),
         Command::Backup(args) => block_on(backup::run(&args)),
         Command::Archive(args) => block_on(archive::run(&args)),
@@ -132,7 +133,7 @@ fn execute(command: Command) -> anyhow::Result<()> {
         Command::Settings(args) => block_on(settings::run(&args)),
         Command::AddNode(args) => block_on(init::add_node::run(&args)),
         Command::Proxy(args) => proxy::run(&args),
-        Command::AddProxy(args) => add_proxy::run(&args),
+        Command::AddProxy(args) => init::add_proxy::run(&args),
         Command::Alter(args) => block_on(alter::run(&args)),
         Command::Follow(command) => block_on(follow::run(command)),
         Command::Recover(args) => block_on(recover::run(&args)),

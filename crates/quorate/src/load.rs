@@ -126,7 +126,7 @@ pub(crate) async fn run(args: &DumpImportArgs) -> anyhow::Result<()> {
     let (mut client, connection) = match &args.node {
         Some(node) => (
             mysql_client::client_command("mysql").await?,
-            client_options::cluster_options(node)?,
+            client_options::cluster_options(node).await?,
         ),
         None => (mysql_client_command().await?, Vec::new()),
     };

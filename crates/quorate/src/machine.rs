@@ -16,7 +16,8 @@ pub(crate) mod parts;
 pub(crate) mod password_prompt;
 pub(crate) mod peer_mysql;
 pub(crate) mod process;
+pub(crate) mod sessions;
+pub(crate) mod time_zone;
 
 /// The config file of a node that was installed from a package.
 pub(crate) const NODE_CONFIG: &str = "/etc/quorate/node.toml";
-pub(crate) mod sessions;

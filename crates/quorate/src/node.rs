@@ -57,6 +57,9 @@ pub(crate) struct NodeArgs {
     /// one node.
     #[arg(long)]
     pub(crate) bootstrap: bool,
+    /// Bootstrap a new cluster only once all other nodes confirm that they are empty, as with `auto_bootstrap = true`.
+    #[arg(long, conflicts_with = "bootstrap")]
+    bootstrap_if_empty: bool,
     /// Run as the main process of a container. If QUORATE_NODES is set, the node is configured by
     /// its host name and environment variables instead of --config.
     #[arg(long)]
@@ -101,7 +104,7 @@ fn run_node(args: &NodeArgs, log_format: LogFormat) -> anyhow::Result<()> {
         true => Container::prepare(&args.config)?,
         false => None,
     };
-    let config = match &container {
+    let mut config = match &container {
         // A container's config file is generated, so neither an edit nor a restart in place would apply anything.
         Some(container) => Config {
             source: None,
@@ -109,8 +112,9 @@ fn run_node(args: &NodeArgs, log_format: LogFormat) -> anyhow::Result<()> {
         },
         None => Config::load(&args.config)?,
     };
+    config.auto_bootstrap |= args.bootstrap_if_empty && !config.join_only;
     let secrets = Secrets::load(&config.secrets)?;
-    if let Some(finding) = crate::machine::parts::check_initial_copy(&config) {
+    if let Some(finding) = crate::machine::parts::check_before_start(&config) {
         anyhow::bail!("{}; {}", finding.problem, finding.advice);
     }
     RestoreWorkDir::ensure_no_unfinished_restore(&config.mysql_dir())?;

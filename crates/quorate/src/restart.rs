@@ -18,6 +18,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a node may be down before the first restart. An interrupted command may have left one restarting.
+const DOWN_TIME_MAX: Duration = Duration::from_secs(30);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Restart all nodes one at a time, with one switchover.
@@ -164,6 +166,7 @@ impl RestartArgs {
         restarting: Option<(u64, u64)>,
     ) -> anyhow::Result<StatusJson> {
         let (started, mut reported) = (Instant::now(), Instant::now());
+        let (mut interval, mut down) = (PROGRESS_INTERVAL, None);
         loop {
             let poll = async {
                 if let Some((node, start)) = restarting {
@@ -179,6 +182,8 @@ impl RestartArgs {
                     ensure!(reply.start_counter != start, "node {node} is stopping");
                 }
                 let status = status::fetch(&self.at).await?;
+                let node = status.nodes.iter().find(|node| node.role == "down");
+                down = node.map(|node| node.id).filter(|_| restarting.is_none());
                 match unhealthy_reason(&status) {
                     Some(reason) => bail!(reason),
                     None if status.nodes.iter().all(|node| node.role != "primary") => {
@@ -187,13 +192,18 @@ impl RestartArgs {
                     None => Ok(status),
                 }
             };
-            match poll.await {
+            let polled = poll.await;
+            if let Some(node) = down.filter(|_| started.elapsed() >= DOWN_TIME_MAX) {
+                bail!("node {node} is down; start it on its machine, or replace it");
+            }
+            match polled {
                 Err(reason) if started.elapsed() >= self.wait => {
                     bail!("timed out after {:?}: {reason:#}", self.wait)
                 }
-                Err(reason) if reported.elapsed() >= PROGRESS_INTERVAL => {
-                    eprintln!("  waiting: {reason:#}");
-                    reported = Instant::now();
+                Err(reason) if reported.elapsed() >= interval => {
+                    let (seconds, limit) = (started.elapsed().as_secs(), self.wait.as_secs());
+                    eprintln!("  waiting for {seconds} of {limit} s: {reason:#}");
+                    (reported, interval) = (Instant::now(), 2 * interval);
                 }
                 Err(_) => {}
                 healthy => return healthy,

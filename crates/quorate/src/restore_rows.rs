@@ -2,18 +2,16 @@
 
 use std::path::PathBuf;
 
-use anyhow::Context;
 use quorate_backup::with_restored_server;
 use quorate_client::cluster::address::NodeAddressArgs;
 use quorate_client::files::password::read_password_file;
 use quorate_client::output::interrupt::unless_interrupted;
 use quorate_client::output::json::OutputArgs;
 use quorate_migration::restore_rows::{RestoreRowsOptions, RestoreRowsReport, restore_rows};
-use quorate_mysql_wire::{ClientTls, ConnectOptions};
-use quorate_net::{Endpoint, source_tls_config};
-use quorate_types::SourceLogin;
+use quorate_mysql_wire::ConnectOptions;
+use quorate_net::Endpoint;
 
-use crate::machine::client_options::{ca_file, read_write_address};
+use crate::machine::client_options::{port_tls, read_write_address};
 use crate::machine::password_prompt::read_password;
 use crate::machine::sessions::{restored_sessions, sessions};
 
@@ -44,13 +42,13 @@ pub(crate) struct RestoreRowsArgs {
 }
 
 pub(crate) async fn run(args: &RestoreRowsArgs) -> anyhow::Result<()> {
-    let address = args
-        .write
-        .clone()
-        .unwrap_or_else(|| read_write_address(&args.at));
+    let address = match &args.write {
+        Some(address) => address.clone(),
+        None => read_write_address(&args.at).await,
+    };
     let login = ConnectOptions {
         user: args.user.clone(),
-        tls: Some(tls(&args.at, &address)?),
+        tls: Some(port_tls(&args.at, &address)?),
         password: args
             .password_file
             .as_deref()
@@ -68,23 +66,6 @@ pub(crate) async fn run(args: &RestoreRowsArgs) -> anyhow::Result<()> {
     });
     args.output.print(&Box::pin(copy).await?, |report| {
         describe(report, &args.options)
-    })
-}
-
-fn tls(node: &NodeAddressArgs, address: &Endpoint) -> anyhow::Result<ClientTls> {
-    let mut login = SourceLogin::default();
-    // The certificate does not name loopback addresses.
-    if !address.is_local() {
-        let ca =
-            ca_file(node)?.context("pass --certs with the directory of the cluster's ca.pem")?;
-        login.ca = std::fs::read_to_string(&ca)
-            .with_context(|| format!("failed to read {}", ca.display()))?;
-        anyhow::ensure!(!login.ca.is_empty(), "{} is empty", ca.display());
-    }
-    let (config, server_name) = source_tls_config(&login, address.host().unwrap_or_default())?;
-    Ok(ClientTls {
-        config,
-        server_name,
     })
 }
 

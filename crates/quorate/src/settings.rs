@@ -10,7 +10,8 @@ use quorate_client::cluster::address::NodeAddressArgs;
 use quorate_client::cluster::{admin, status};
 use quorate_client::output::json::OutputArgs;
 use quorate_mysqld::{
-    conflicts_with_quorate, is_replica_override, is_shared_setting, linked_settings, variable_name,
+    conflicts_with_quorate, is_replica_override, is_shareable_setting, is_shared_setting,
+    linked_settings, variable_name,
 };
 use quorate_wire::status_json::{NodeJson, StatusJson};
 use quorate_wire::v1::setting_edit::Action;
@@ -31,7 +32,7 @@ pub(crate) enum SettingsCommand {
         #[command(flatten)]
         cluster: ClusterArgs,
     },
-    /// Change a shared setting on all servers. For any other, print the line for the config files.
+    /// Change a shared setting, or one for tuning or logging, on all servers. For any other, print the line for the config files.
     ///
     /// A shared value survives restarts, and takes precedence over the files. Open connections may keep the old one.
     Set {
@@ -150,17 +151,9 @@ impl ClusterArgs {
             .primary
             .and_then(|id| before.get_key_value(&id))
             .context("the cluster has no primary")?;
-        ensure!(
-            find(own, name).is_some(),
-            "MySQL has no global variable `{name}`"
-        );
-        if !is_shared_setting(name) {
-            bail!(
-                "nothing was changed, because {name} is kept in the config files. Edit [mysqld] on each node, and then \
-                 run `quorate restart --pending`:\n\n{}",
-                config_edit(name, value)?
-            );
-        }
+        let old =
+            find(own, name).with_context(|| format!("MySQL has no global variable `{name}`"))?;
+        ensure_shareable(status, &before, name, value)?;
         // A server that is away would return with the old value, and nothing would correct it.
         ensure!(
             value.is_some() || !status.nodes.iter().any(is_missing),
@@ -199,9 +192,9 @@ impl ClusterArgs {
                 .wait_for(status, name, |setting| setting.cluster_value.is_none())
                 .await?;
         }
-        Ok(SettingsReport::new(&after, |setting| {
-            linked_settings(name).contains(&setting.name.as_str())
-        }))
+        let is_linked =
+            |setting: &ServerSetting| linked_settings(name).contains(&setting.name.as_str());
+        Ok(SettingsReport::new(&after, is_linked).with_old_value(&old.value))
     }
 
     /// Waits until the setting `is_done` on all running servers that have it.
@@ -230,6 +223,33 @@ impl ClusterArgs {
             );
         }
     }
+}
+
+/// Fails unless all nodes can share the variable `name`. A node of an older version would drop a tuning variable.
+fn ensure_shareable(
+    status: &StatusJson,
+    servers: &ServerSettings,
+    name: &str,
+    value: Option<&str>,
+) -> anyhow::Result<()> {
+    let is_outdated = |reply| find(reply, name).is_some_and(|setting| !setting.is_shareable);
+    let outdated = servers.iter().find(|(_, reply)| is_outdated(reply));
+    let missing = status.nodes.iter().find(|node| is_missing(node));
+    let reason = match (outdated, missing) {
+        _ if is_shared_setting(name) => return Ok(()),
+        _ if !is_shareable_setting(name) => format!("{name} is kept in the config files"),
+        (Some((node, _)), _) => format!("node {node} must be upgraded before it can share {name}"),
+        (_, Some(node)) => bail!(
+            "nothing was changed, because node {} is {}, and may be too old to share {name}",
+            node.id,
+            node.role
+        ),
+        (None, None) => return Ok(()),
+    };
+    bail!(
+        "nothing was changed, because {reason}. Edit [mysqld] on each node, and then run `quorate restart --pending`:\n\n{}",
+        config_edit(name, value)?
+    )
 }
 
 /// Returns the edit of a config file that gives the variable `name` this value, or its default.

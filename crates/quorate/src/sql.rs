@@ -57,7 +57,7 @@ pub(crate) async fn run(args: &SqlArgs) -> anyhow::Result<()> {
         return Box::pin(query_restored(datadir, args)).await;
     }
     let connection = match &args.node {
-        Some(node) => cluster_options(node)?,
+        Some(node) => cluster_options(node).await?,
         None => local_options(args.config.as_deref())?,
     };
     let mut client = client_command("mysql").await?;

@@ -11,6 +11,8 @@ const DISK_WAIT_MAX_MS: u64 = 500;
 pub struct ServiceHealth {
     /// The node's port for standalone proxies, or 0.
     pub proxy_port: u32,
+    /// The address of the node's read-write port for applications. Empty if the node does not report it.
+    pub read_write_address: String,
     /// The human-readable reason why commits cannot complete on this node. Empty if they can.
     pub commit_problem: String,
     /// The human-readable reason why the node's server admits no new client. Empty if it does.

@@ -213,6 +213,9 @@ pub struct NodeJson {
     pub message: String,
     /// The address on which the node's mysqld listens.
     pub mysql: String,
+    /// The node's read-write port for applications. Omitted if the node is down or does not report it.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub read_write: String,
     pub executed_gtid_set: String,
     pub lag_transactions: u64,
     /// The replication lag in milliseconds: the age of the oldest accepted transaction that the
@@ -413,6 +416,7 @@ fn node_json(view: &ClusterView, id: &NodeId, node: &NodeView) -> NodeJson {
         healthy: node.healthy && !node.is_stale && !node.is_stopping,
         message: node.message.clone(),
         mysql: node.mysql_address.clone(),
+        read_write: service.read_write_address.clone(),
         executed_gtid_set: node.executed.to_string(),
         lag_transactions: node.lag_transactions,
         lag_ms: node.lag_ms,

@@ -285,6 +285,7 @@ fn validation_query(lower: &str) -> Option<StatementResponse> {
         "replication_applier_global_filters",
         "replication_applier_status_by_coordinator",
         "variables_by_thread",
+        "performance_schema.status_by_account",
         "from mysql.component",
         "performance_schema.variables_info",
         "performance_schema.persisted_variables",

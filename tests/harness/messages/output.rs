@@ -104,7 +104,6 @@ pub const DRILL_UNSAFE: &str = concat!(
 
 // Headings above the commands that Quorate prints for an operator to run.
 pub const STEP_INSTALL: &str = "Then run on this machine:";
-pub const STEP_CREATE_ACCOUNT: &str = "Then create an account";
 pub const STEP_PROMOTE: &str = "Promote the new node to voter";
 pub const STEP_UPDATE_PEERS: &str = "Copy it to the existing nodes";
 pub const STEP_RUN_HERE: &str = "Run on this machine";

@@ -45,15 +45,13 @@ async fn cluster_starts_under_systemd() {
     let output = network.run_local("quorate init --hosts db1.example,db2.example,db3.example");
     adjust_configs(&dir.join("cluster"));
     network.run_local(&commands_below(&output, messages::STEP_INSTALL));
-    for host in HOSTS {
+    // The last commands bootstrap the cluster, and create an account.
+    for host in [second, third, first] {
         let commands = commands_below(&output, &format!("On {host}"));
-        println!("{host}:\n{}", network.run_on(host, &commands));
+        let output = network.run_on(host, &format!("echo secret | {{ {commands}; }}"));
+        println!("{host}:\n{output}");
     }
     wait_until_healthy(&network, "db1.example").await;
-
-    // The first node bootstrapped the cluster, so it is the primary.
-    let account = commands_below(&output, messages::STEP_CREATE_ACCOUNT);
-    network.run_on("db1.example", &format!("echo secret | {account}"));
     let client = mysql().await.tool("mysql");
     network.add_wrapper("mysql", &client);
     run_sql(

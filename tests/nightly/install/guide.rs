@@ -130,8 +130,8 @@ impl Operator {
     /// Makes node 1 the primary again, in case load on the test machine has caused a failover.
     pub(super) async fn make_node_1_primary(&self) {
         let run = |command: &str| {
-            let command = format!("quorate {command} {CLUSTER_OPTIONS} || true");
-            self.network.run_on(ADMIN_HOST, &command)
+            let command = format!("quorate {command} || true");
+            self.network.run_on(HOSTS[0], &command)
         };
         let is_primary = eventually(RETRY_TIMEOUT, async || {
             let status = serde_json::from_str::<Value>(&run("status --json")).unwrap_or_default();

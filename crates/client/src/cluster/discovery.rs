@@ -256,8 +256,7 @@ impl FoundCluster {
 
     /// Returns the first address at which a member of a cluster responds. In a demo, a partitioned node comes last.
     ///
-    /// Falls back to a node that has not joined a cluster yet, and then to the first address, for
-    /// which the command reports the failure or waits.
+    /// Falls back to a node that has not joined a cluster yet. Returns `None` if there are several addresses, and none responds.
     pub async fn choose_address(&self) -> Option<&Endpoint> {
         if let [only] = &self.addresses[..] {
             return Some(only);
@@ -278,7 +277,7 @@ impl FoundCluster {
                 Ok(Err(_)) | Err(_) => {}
             }
         }
-        isolated.or(unjoined).or(self.addresses.first())
+        isolated.or(unjoined)
     }
 }
 

@@ -130,7 +130,7 @@ fn format_node_table(status: &StatusJson) -> String {
             if node.healthy { "yes" } else { "no" }.to_owned(),
             node.raft.to_string(),
             format_lag(node),
-            node.mysql.clone(),
+            or_dash(Some(node.read_write.clone()).filter(|address| !address.is_empty())),
             match node.version.as_str() {
                 "" => "unknown".to_owned(),
                 version => version.to_owned(),
@@ -147,7 +147,7 @@ fn format_node_table(status: &StatusJson) -> String {
         "HEALTHY",
         "RAFT",
         "LAG",
-        "MYSQLD",
+        "READ-WRITE",
         "VERSION",
         "HOST",
         "CLIENTS",
@@ -333,8 +333,8 @@ mod tests {
         );
         assert!(text.contains("\nwrites wait\n"), "{text}");
         for row in [
-            "1     repairing  no       learner   7, 4 s   127.0.0.1:7015  0.2.0    -     -        -          waits for a donor",
-            "2     down       no       follower  unknown                  unknown  -     -        -",
+            "1     repairing  no       learner   7, 4 s   -           0.2.0    -     -        -          waits for a donor",
+            "2     down       no       follower  unknown  -           unknown  -     -        -",
         ] {
             assert!(text.lines().any(|line| line == row), "{text}");
         }

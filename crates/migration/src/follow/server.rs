@@ -1,9 +1,11 @@
 //! Controls a `quorate follow` side that is a standalone MySQL server, not managed by a Quorate
 //! node.
 
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
+use quorate_mysql_wire::ConnectOptions;
 use quorate_mysqld::{
     AdminSession, AdminSessionError, ComparisonSessions, ComparisonStep, ComparisonStepResult,
     ExternalSourceChannelConfig, SOURCE_CHANNEL, Version,
@@ -39,6 +41,37 @@ pub(super) async fn connect(login: &LoginWithTlsFiles) -> anyhow::Result<AdminSe
     Ok(AdminSession::connect_to_source(&TokioNet, &login.login)
         .await?
         .0)
+}
+
+/// Logs in to the server that `file` describes, for `quorate init --from`. Also returns the host of its address.
+pub async fn connect_for_inspection(file: &Path) -> anyhow::Result<(AdminSession, String)> {
+    let side = ReplicationEndpointConfig::read_with(file, true)?;
+    ensure!(
+        side.nodes.is_empty(),
+        "{} describes a cluster, not a server",
+        side.name
+    );
+    let login = &side.sql()?.login;
+    let Some(socket) = login.addresses.iter().find(|it| it.starts_with('/')) else {
+        let (session, address) = AdminSession::connect_to_source(&TokioNet, login).await?;
+        return Ok((session, address.host));
+    };
+    let options = ConnectOptions {
+        user: login.user.clone(),
+        password: login.password.clone(),
+        secure_transport: true,
+        ..ConnectOptions::default()
+    };
+    let socket = Endpoint::Unix(socket.into());
+    let session = timeout(
+        OPERATION_TIMEOUT,
+        AdminSession::open(&TokioNet, &socket, &options),
+    )
+    .await;
+    Ok((
+        session.context("the server did not respond")??,
+        "127.0.0.1".to_owned(),
+    ))
 }
 
 /// Checks that the other side could log in to replicate from `side`. Privileges are checked only on

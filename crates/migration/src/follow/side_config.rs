@@ -71,6 +71,11 @@ pub(super) struct ReplicationEndpointConfig {
 
 impl ReplicationEndpointConfig {
     pub(super) fn read(path: &Path) -> anyhow::Result<Self> {
+        Self::read_with(path, false)
+    }
+
+    /// With `allows_socket`, the address in `[sql]` may be the path of a Unix socket, which no other machine can use.
+    pub(super) fn read_with(path: &Path, allows_socket: bool) -> anyhow::Result<Self> {
         let name = path.display();
         let read = || {
             let text = std::fs::read_to_string(path)?;
@@ -80,6 +85,7 @@ impl ReplicationEndpointConfig {
                 name.to_string(),
                 &text,
                 base_dir.parent().unwrap_or(&base_dir),
+                allows_socket,
             )?;
             let has_password = side.sql.is_some() || side.binlog.is_some();
             ensure!(
@@ -91,7 +97,12 @@ impl ReplicationEndpointConfig {
         read().with_context(|| format!("failed to read {name}"))
     }
 
-    fn parse(name: String, text: &str, base_dir: &Path) -> anyhow::Result<Self> {
+    fn parse(
+        name: String,
+        text: &str,
+        base_dir: &Path,
+        allows_socket: bool,
+    ) -> anyhow::Result<Self> {
         // Do not use the parser's full error text: it quotes the line, which may contain a
         // password.
         let raw: RawReplicationEndpointConfig = toml::from_str(text).map_err(|error| {
@@ -106,14 +117,21 @@ impl ReplicationEndpointConfig {
                     addr: Endpoint::Tcp(address),
                     certs: certs.clone(),
                 };
-                cluster.address.validate()?.into_iter().map(node).collect()
+                cluster
+                    .address
+                    .validate(false)?
+                    .into_iter()
+                    .map(node)
+                    .collect()
             }
             None => Vec::new(),
         };
-        let sql = raw.sql.map(|table| table.login(base_dir, None));
+        let sql = raw
+            .sql
+            .map(|table| table.login(base_dir, None, allows_socket));
         let sql = sql.transpose().context("invalid [sql] section")?;
         let user = (!nodes.is_empty()).then_some(FOLLOWER_USER);
-        let binlog = raw.binlog.map(|table| table.login(base_dir, user));
+        let binlog = raw.binlog.map(|table| table.login(base_dir, user, false));
         let mut binlog = binlog.transpose().context("invalid [binlog] section")?;
         if nodes.is_empty() {
             let sql = sql
@@ -168,7 +186,7 @@ impl ReplicationEndpointConfig {
 }
 
 impl OneOrMoreAddresses {
-    fn validate(self) -> anyhow::Result<Vec<String>> {
+    fn validate(self, allows_socket: bool) -> anyhow::Result<Vec<String>> {
         let addresses = match self {
             Self::One(one) => vec![one],
             Self::Several(several) => several,
@@ -178,7 +196,7 @@ impl OneOrMoreAddresses {
             let endpoint = Endpoint::Tcp(address.clone());
             let has_host = endpoint.host().is_some_and(|host| !host.is_empty());
             ensure!(
-                has_host && endpoint.port().is_some(),
+                has_host && endpoint.port().is_some() || allows_socket && address.starts_with('/'),
                 "`{address}` is not HOST:PORT"
             );
         }
@@ -187,7 +205,12 @@ impl OneOrMoreAddresses {
 }
 
 impl LoginConfigSection {
-    fn login(self, base_dir: &Path, user: Option<&str>) -> anyhow::Result<LoginWithTlsFiles> {
+    fn login(
+        self,
+        base_dir: &Path,
+        user: Option<&str>,
+        allows_socket: bool,
+    ) -> anyhow::Result<LoginWithTlsFiles> {
         let Some(user) = self.user.or(user.map(str::to_owned)) else {
             bail!("`user` is missing");
         };
@@ -209,7 +232,7 @@ impl LoginConfigSection {
         };
         Ok(LoginWithTlsFiles {
             login: SourceLogin {
-                addresses: self.address.validate()?,
+                addresses: self.address.validate(allows_socket)?,
                 user,
                 password: Secret::new(self.password),
                 ca: pem(&ca)?,
@@ -232,7 +255,7 @@ mod tests {
     const SERVER: &str = "[sql]\naddress = 'db0:3306'\nuser = 'admin'\npassword = 'secret'\n";
 
     fn parse(text: &str) -> anyhow::Result<ReplicationEndpointConfig> {
-        ReplicationEndpointConfig::parse("side.toml".to_owned(), text, Path::new("/nowhere"))
+        ReplicationEndpointConfig::parse("side.toml".to_owned(), text, Path::new("/nowhere"), false)
     }
 
     #[test]

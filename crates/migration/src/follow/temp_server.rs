@@ -94,6 +94,9 @@ impl TempServer {
             pid_file: work_dir.join("mysqld.pid"),
             service_manager: None,
         });
+        if let Some(zone) = &config.mysqld.initial_time_zone {
+            host.set_time_zone(zone);
+        }
         Ok(Self {
             host,
             work_dir,

@@ -249,10 +249,12 @@ impl BinlogFiles for LocalBinlogs {
         let mut files = Vec::new();
         for line in text.lines().filter(|line| !line.is_empty()) {
             let (dir, file) = line.rsplit_once('/').unwrap_or((".", line));
-            if !self.is_datadir(Path::new(dir)) {
+            // The node's mysqld never reads another index, which may list the files where they were before a move.
+            let has_moved = self.index != INDEX_FILE && self.datadir.join(file).exists();
+            if !has_moved && !self.is_datadir(Path::new(dir)) {
                 let text = format!(
-                    "the binlog index lists `{line}`, which is outside the data \
-                     directory"
+                    "the binlog index lists `{line}`, which is outside the data directory. If you have moved the \
+                     directory, change each line of the index to ./NAME"
                 );
                 return Err(io::Error::new(io::ErrorKind::InvalidData, text));
             }

@@ -230,6 +230,18 @@ fn format_init_file(statements: Vec<String>) -> String {
 }
 
 impl AdminSession {
+    /// Drops the node's accounts without logging that, on a temporary server that is stopped next.
+    pub async fn drop_node_accounts(&mut self) -> Result<(), AdminSessionError> {
+        let accounts = NODE_USERS
+            .iter()
+            .flat_map(|user| ACCOUNT_HOSTS.map(|host| format!("'{user}'@'{host}'")));
+        let drop = format!("DROP USER IF EXISTS {}", comma_list(accounts));
+        for sql in ["SET sql_log_bin=0, GLOBAL read_only=OFF", &drop] {
+            self.run("drop the node's accounts", sql).await?;
+        }
+        Ok(())
+    }
+
     async fn hash_format(&mut self) -> Result<HashFormat, AdminSessionError> {
         let variables = self.global_variables().await?;
         Ok(configured_format(

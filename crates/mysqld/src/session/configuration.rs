@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::session::accounts::CONTROL_USER;
 use crate::session::admin::{AdminSession, AdminSessionError};
 use crate::settings::options::{is_reserved_option, variable_name};
-use crate::settings::shared::{is_replica_override, is_shared_setting};
+use crate::settings::shared::{is_number_or_switch, is_replica_override, is_shared_setting};
 
 /// The settings that depend on the machine or on the server's role.
 const LOCAL_SETTINGS: [&str; 6] = [
@@ -116,10 +116,7 @@ fn is_compared(name: &str, value: &str) -> bool {
 }
 
 fn without_text(value: String) -> String {
-    let is_number = value
-        .bytes()
-        .all(|byte| byte.is_ascii_digit() || byte == b'.');
-    match is_number && !value.is_empty() || value == "ON" || value == "OFF" {
+    match is_number_or_switch(&value) {
         true => value,
         false => format!("#{:08x}", crc32fast::hash(value.as_bytes())),
     }

@@ -13,6 +13,8 @@ use crate::session::admin::{AdminSession, AdminSessionError};
 /// The login timeout for each address. It allows for the round trips of a TLS login over an
 /// intercontinental link.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(4);
+/// MySQL's `ER_SECURE_TRANSPORT_REQUIRED`.
+const SECURE_TRANSPORT_REQUIRED: u16 = 3159;
 
 /// An error in connecting to an external source.
 #[derive(Debug, thiserror::Error)]
@@ -87,6 +89,32 @@ impl AdminSession {
             };
         }
         Err(first_error.unwrap_or(SourceConnectError::NoAddress))
+    }
+
+    /// Logs in at a loopback `port` that leads to a node's mysqld, with TLS only if the server requires it.
+    pub async fn connect_to_tunnel(
+        net: &impl Net,
+        port: u16,
+        login: &SourceLogin,
+    ) -> Result<Self, AdminSessionError> {
+        let open = async |has_tls| {
+            let host = "127.0.0.1".to_owned();
+            let address = SourceAddress {
+                host,
+                port,
+                has_tls,
+            };
+            let (endpoint, options) = address.connect_params(login).map_err(|error| {
+                let endpoint = Endpoint::Tcp(address.to_string());
+                let source = std::io::Error::other(error);
+                AdminSessionError::Connect { endpoint, source }
+            })?;
+            Self::open(net, &endpoint, &options).await
+        };
+        match open(false).await {
+            Err(error) if error.has_code(&[SECURE_TRANSPORT_REQUIRED]) => open(true).await,
+            opened => opened,
+        }
     }
 
     async fn connect_to_address(

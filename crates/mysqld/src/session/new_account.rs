@@ -3,7 +3,8 @@
 
 use quorate_types::Secret;
 
-use crate::session::admin::{AdminSession, AdminSessionError, quote, quote_name};
+use crate::session::admin::{AdminSession, AdminSessionError, comma_list, quote, quote_name};
+use crate::session::preflight::DANGEROUS_PRIVILEGES;
 
 /// The credentials and the database of an application account that is to be created.
 #[derive(Clone, Debug)]
@@ -15,20 +16,27 @@ pub struct NewAccount {
 }
 
 impl AdminSession {
-    /// Creates an account with all privileges, except those with which a mistake can lose commits.
+    /// Creates an account with all of this session's privileges, except those with which a mistake can lose commits.
     pub async fn create_administrator(
         &mut self,
         name: &str,
         password: &Secret,
     ) -> Result<(), AdminSessionError> {
         let (account, password) = (format!("{}@'%'", quote(name)), quote(password.expose()));
-        let unsafe_privileges =
-            "REPLICATION SLAVE, SYSTEM_VARIABLES_ADMIN, SESSION_VARIABLES_ADMIN, SUPER, SHUTDOWN";
+        // `GRANT ALL` would need the unsafe privileges, which an administrator does not have.
+        let sql = format!(
+            "SELECT GROUP_CONCAT(PRIVILEGE_TYPE) FROM information_schema.USER_PRIVILEGES \
+             WHERE REPLACE(GRANTEE, '''', '') = CURRENT_USER() AND IS_GRANTABLE = 'YES' \
+             AND PRIVILEGE_TYPE NOT IN ({})",
+            comma_list(DANGEROUS_PRIVILEGES.iter().copied().map(quote))
+        );
+        let action = "list the privileges that the logged-in account can grant";
+        let privileges = self.run(action, &sql).await?.scalar();
+        let privileges = privileges.ok_or(AdminSessionError::UnexpectedResponse { action })?;
         // The account is locked until it has the right privileges.
         for sql in [
             format!("CREATE USER {account} IDENTIFIED BY {password} ACCOUNT LOCK"),
-            format!("GRANT ALL ON *.* TO {account} WITH GRANT OPTION"),
-            format!("REVOKE {unsafe_privileges} ON *.* FROM {account}"),
+            format!("GRANT {privileges} ON *.* TO {account} WITH GRANT OPTION"),
             format!("ALTER USER {account} ACCOUNT UNLOCK"),
         ] {
             self.run("create the account", &sql).await?;

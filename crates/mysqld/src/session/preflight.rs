@@ -184,7 +184,7 @@ pub fn compare_facts(
 
 /// Privileges with which an account can release commits that no majority has stored, keep writes
 /// out of the Raft log, or shut down the server so that it acknowledges waiting commits.
-const DANGEROUS_PRIVILEGES: &[&str] = &[
+pub(super) const DANGEROUS_PRIVILEGES: &[&str] = &[
     "REPLICATION SLAVE",
     "SYSTEM_VARIABLES_ADMIN",
     "SESSION_VARIABLES_ADMIN",
@@ -243,6 +243,40 @@ impl AdminSession {
         Ok(findings)
     }
 
+    /// Runs the checks that would fail or warn once a standalone server's data belongs to a node. Its accounts' hosts need
+    /// the nodes' addresses, and are left to the caller.
+    pub async fn adoption_findings(&mut self) -> Result<Vec<PreflightFinding>, AdminSessionError> {
+        let mut findings = conflicting_plugins(&self.active_plugins().await?);
+        findings.extend(self.check_engines().await?);
+        findings.extend(self.check_primary_keys().await?);
+        let external = self.check_external_tablespaces().await?;
+        findings.extend(external.map(|finding| PreflightFinding {
+            severity: Severity::Blocking,
+            ..finding
+        }));
+        findings.extend(self.check_accounts().await?);
+        findings.extend(self.check_native_passwords().await?);
+        let sql = "SELECT HOST FROM performance_schema.replication_connection_configuration";
+        let sources = self.query_name_list("list the channels", sql).await?;
+        findings.extend(sources.map(|sources| {
+            let advice = "before you move its data directory, run STOP REPLICA; RESET REPLICA ALL";
+            PreflightFinding::new(
+                Severity::Warning,
+                format!("the server replicates from {sources}"),
+                advice,
+            )
+        }));
+        if self.global_variable("binlog_encryption").await?.as_deref() == Some("1") {
+            let advice = "run SET GLOBAL binlog_encryption=OFF, rotate the binlog, and purge its older files";
+            findings.push(PreflightFinding::new(
+                Severity::Blocking,
+                "the binlog is encrypted",
+                advice,
+            ));
+        }
+        Ok(findings)
+    }
+
     /// Reads the server properties that are compared with other nodes.
     pub async fn server_facts(&mut self) -> Result<ServerFacts, AdminSessionError> {
         let identity = self.identity().await?;
@@ -290,16 +324,7 @@ impl AdminSession {
                 findings.push(PreflightFinding::new(Severity::Blocking, problem, advice));
             }
         }
-        for name in ["group_replication", "rpl_semi_sync_master"] {
-            if active(name) {
-                let problem = format!(
-                    "the plugin {name} is active and would interfere with Quorate's \
-                     control of commits"
-                );
-                let advice = format!("UNINSTALL PLUGIN {name}");
-                findings.push(PreflightFinding::new(Severity::Blocking, problem, advice));
-            }
-        }
+        findings.extend(conflicting_plugins(&plugins));
         Ok(findings)
     }
 
@@ -446,6 +471,22 @@ impl AdminSession {
             })
             .collect())
     }
+}
+
+fn conflicting_plugins(active: &[String]) -> Vec<PreflightFinding> {
+    let conflicts =
+        |name: &&String| ["group_replication", "rpl_semi_sync_master"].contains(&name.as_str());
+    let to_finding = |name| {
+        let problem = format!(
+            "the plugin {name} is active and would interfere with Quorate's control of commits"
+        );
+        PreflightFinding::new(
+            Severity::Blocking,
+            problem,
+            format!("UNINSTALL PLUGIN {name}"),
+        )
+    };
+    active.iter().filter(conflicts).map(to_finding).collect()
 }
 
 /// Checks the properties of one server without comparing them to other servers.

@@ -7,7 +7,8 @@ const NO_SUCH_THREAD: u16 = 1094;
 
 /// The process list users that are not clients. A connection that has not authenticated yet has
 /// done nothing, and may be the node's own.
-const INTERNAL_USERS: [&str; 3] = ["system user", "event_scheduler", "unauthenticated user"];
+pub(super) const INTERNAL_USERS: [&str; 3] =
+    ["system user", "event_scheduler", "unauthenticated user"];
 
 /// A row of `SHOW PROCESSLIST`.
 pub(crate) struct ProcessListEntry {

@@ -8,7 +8,7 @@ use crate::settings::MysqldSettings;
 use crate::settings::option_values::{as_variable_value, option_value};
 use crate::settings::options::OptionName;
 use crate::settings::shared::{
-    SharedSettings, is_replica_override, is_shared_setting, linked_settings,
+    SharedSettings, is_replica_override, is_shareable_setting, linked_settings,
 };
 
 impl AdminSession {
@@ -27,9 +27,9 @@ impl AdminSession {
     ) -> Result<SharedSettings, AdminSessionError> {
         let current = self.global_variables().await?;
         let mut changed = SharedSettings::new();
-        let differing = settings
-            .iter()
-            .filter(|(name, value)| is_shared_setting(name) && current.get(*name) != Some(*value));
+        let differing = settings.iter().filter(|(name, value)| {
+            is_shareable_setting(name) && current.get(*name) != Some(*value)
+        });
         for (name, value) in differing {
             match self.set_global(name, value).await {
                 Ok(()) => drop(changed.insert(name.clone(), value.clone())),

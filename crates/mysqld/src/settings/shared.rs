@@ -68,6 +68,43 @@ const SHARED_VARIABLES: &[&str] = &[
     "wait_timeout",
 ];
 
+/// The numbers and switches for tuning and logging that `quorate settings set` shares on request. They can depend on the
+/// machine, so `SET GLOBAL` alone does not. None is a path, a credential or an access rule.
+const TUNING_VARIABLES: &[&str] = &[
+    "eq_range_index_dive_limit",
+    "general_log",
+    "innodb_adaptive_hash_index",
+    "innodb_ddl_threads",
+    "innodb_flush_neighbors",
+    "innodb_io_capacity",
+    "innodb_io_capacity_max",
+    "innodb_log_buffer_size",
+    "innodb_lru_scan_depth",
+    "innodb_max_dirty_pages_pct",
+    "innodb_online_alter_log_max_size",
+    "innodb_print_all_deadlocks",
+    "innodb_redo_log_capacity",
+    "innodb_stats_persistent_sample_pages",
+    "join_buffer_size",
+    "log_queries_not_using_indexes",
+    "log_slow_admin_statements",
+    "log_slow_extra",
+    "log_throttle_queries_not_using_indexes",
+    "max_heap_table_size",
+    "min_examined_row_limit",
+    "optimizer_search_depth",
+    "range_optimizer_max_mem_size",
+    "read_buffer_size",
+    "read_rnd_buffer_size",
+    "sort_buffer_size",
+    "table_definition_cache",
+    "table_open_cache",
+    "temptable_max_mmap",
+    "temptable_max_ram",
+    "thread_cache_size",
+    "tmp_table_size",
+];
+
 /// The values that replicas use regardless of the cluster's values. These settings can only reject
 /// statements, and the primary may have accepted a statement in a session with its own value, which
 /// the binlog does not record.
@@ -94,6 +131,26 @@ pub type SharedSettings = BTreeMap<String, String>;
 #[must_use]
 pub fn is_shared_setting(name: &str) -> bool {
     SHARED_VARIABLES.contains(&name)
+}
+
+/// Returns whether the cluster can have a value for the variable `name`, always or on request.
+#[must_use]
+pub fn is_shareable_setting(name: &str) -> bool {
+    is_shared_setting(name) || TUNING_VARIABLES.contains(&name)
+}
+
+/// Returns whether a variable's value is a number or a switch, and so cannot be a secret.
+#[must_use]
+pub fn is_number_or_switch(value: &str) -> bool {
+    let is_digit = |byte: u8| byte.is_ascii_digit() || byte == b'.';
+    value.bytes().all(is_digit) && !value.is_empty() || value == "ON" || value == "OFF"
+}
+
+/// Returns whether the variable `name` holds a credential, as those of some plugins do. Password policies are numbers or switches.
+#[must_use]
+pub fn is_secret_setting(name: &str, value: &str) -> bool {
+    let suffixes = ["_pwd", "_password", "_secret", "_secret_id", "_token"];
+    suffixes.iter().any(|suffix| name.ends_with(suffix)) && !matches!(value, "ON" | "OFF")
 }
 
 /// Returns the settings that change together with `name`, including itself.
@@ -143,6 +200,7 @@ mod tests {
     fn no_shared_setting_is_reserved() {
         let reserved: Vec<_> = SHARED_VARIABLES
             .iter()
+            .chain(TUNING_VARIABLES)
             .filter(|name| is_reserved_option(name))
             .collect();
         assert!(reserved.is_empty(), "{reserved:?}");

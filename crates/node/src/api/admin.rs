@@ -374,7 +374,7 @@ impl Admin for AdminService {
     }
 
     async fn check(&self, _: Request<CheckRequest>) -> RpcResult<CheckReply> {
-        let reply = check_server(&*self.handlers.server, self.context.enforces_hosts());
+        let reply = check_server(&self.context, &*self.handlers.server);
         let differences = FeatureState::of(&self.context)
             .configuration_differences
             .borrow()

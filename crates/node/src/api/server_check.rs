@@ -6,7 +6,9 @@ use quorate_wire::v1;
 use tokio::time::timeout;
 use tonic::Status;
 
+use crate::core::context::NodeContext;
 use crate::core::server::ServerHandle;
+use crate::core::shared_state::warnings::WarningKind;
 use crate::rpc::unavailable;
 
 /// Timeout for the check, which inspects all tables and can be slow on a large server.
@@ -14,20 +16,33 @@ const CHECK_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(300);
 
 /// Checks the local mysqld, and returns its settings and the problems found.
 pub(super) async fn check_server(
+    context: &NodeContext,
     server: &dyn ServerHandle,
-    enforces_hosts: bool,
 ) -> Result<v1::CheckReply, Status> {
     let check = async {
         let mut session = server.open_session().await.map_err(unavailable)?;
-        let findings = session
-            .preflight(enforces_hosts)
+        let mut findings = session
+            .preflight(context.enforces_hosts())
             .await
             .map_err(unavailable)?;
+        findings.extend(periodic_findings(context));
         let facts = session.server_facts().await.map_err(unavailable)?;
         Ok(to_reply(&facts, &findings))
     };
     let timed_out = |_| Status::deadline_exceeded("timed out while checking mysqld");
     timeout(CHECK_TIMEOUT, check).await.map_err(timed_out)?
+}
+
+/// Returns the node's warnings that only its periodic checks can find. Their advice follows a semicolon.
+fn periodic_findings(context: &NodeContext) -> impl Iterator<Item = PreflightFinding> {
+    use WarningKind::{DirectSessions, LoginsRefused, NoDiskReserve};
+    let warnings = context.shared.warnings.list().into_iter();
+    let relevant =
+        warnings.filter(|(kind, _)| matches!(kind, DirectSessions | LoginsRefused | NoDiskReserve));
+    relevant.map(|(_, text)| {
+        let (problem, advice) = text.rsplit_once("; ").unwrap_or((&text, ""));
+        PreflightFinding::new(Severity::Warning, problem, advice)
+    })
 }
 
 fn to_reply(facts: &ServerFacts, findings: &[PreflightFinding]) -> v1::CheckReply {

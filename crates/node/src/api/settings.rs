@@ -2,8 +2,8 @@
 
 use quorate_config::Config;
 use quorate_mysqld::{
-    AdminSession, as_variable_value, is_replica_override, is_shared_setting, linked_settings,
-    option_value,
+    AdminSession, as_variable_value, is_number_or_switch, is_replica_override, is_secret_setting,
+    is_shareable_setting, linked_settings, option_value,
 };
 use quorate_role::MysqldLifecycleState;
 use quorate_types::{NodeId, error_chain};
@@ -20,15 +20,19 @@ use crate::feature_state::{FeatureState, SharingRequest};
 use crate::rpc::{invalid, unavailable};
 
 /// `SHOW VARIABLES` cuts longer values.
-const MAX_VALUE_LENGTH: usize = 1024;
+const VALUE_BYTES_MAX: usize = 1024;
 /// The lowest `max_connections` at which the node has its full reserve.
 const MIN_CONNECTIONS: i64 = 2 * RESERVED_CONNECTIONS as i64;
-/// The shared settings that count bytes. In a timeout, MySQL would read `10m` as ten million.
-const SIZES: [&str; 4] = [
-    "group_concat_max_len",
-    "max_allowed_packet",
-    "max_sort_length",
-    "regexp_stack_limit",
+/// The endings of the shared settings that count bytes. In a timeout, MySQL would read `10m` as ten million.
+const SIZE_SUFFIXES: [&str; 8] = [
+    "_concat_max_len",
+    "_log_capacity",
+    "_max_mmap",
+    "_max_ram",
+    "_packet",
+    "_size",
+    "_sort_length",
+    "_stack_limit",
 ];
 
 pub(super) async fn handle(
@@ -55,19 +59,10 @@ pub(super) async fn handle(
     let config = &edited.as_ref().unwrap_or(&context.config).mysqld;
     let mut session = server.open_session().await.map_err(unavailable)?;
     if let Some(change) = &request.change {
-        apply(context, &mut session, change, &config.extra).await?;
-        // The value stays out of the history, because text can be a secret.
-        let verb = match change.action {
-            Some(Action::Value(_)) => Some("change"),
-            Some(Action::UseFile(_)) => Some("reset"),
-            _ => None,
-        };
-        if let Some(verb) = verb {
-            context.recent.record_admin_request(
-                node,
-                &format!("{verb} the setting {}", change.name),
-                describe_requester(request.by.as_ref()),
-            );
+        let values = apply(context, &mut session, change, &config.extra).await?;
+        if let Some(text) = describe_change(change, &values) {
+            let requester = describe_requester(request.by.as_ref());
+            context.recent.record_admin_request(node, &text, requester);
         }
     }
     let mut customized = session
@@ -88,7 +83,7 @@ pub(super) async fn handle(
     let settings = variables.into_iter().map(|(name, value)| {
         let cluster_value = cluster
             .get(&name)
-            .filter(|_| is_shared_setting(&name))
+            .filter(|_| is_shareable_setting(&name))
             .cloned();
         ServerSetting {
             // A replica has these values only once it is promoted.
@@ -99,29 +94,38 @@ pub(super) async fn handle(
             cluster_value,
             file_value: option_value(&options, &name),
             is_customized: customized.contains(&name),
+            is_shareable: is_shareable_setting(&name),
             name,
         }
     });
     Ok(SettingsReply {
-        settings: settings.filter(|setting| !is_secret(setting)).collect(),
+        settings: settings
+            .filter(|setting| !is_secret_setting(&setting.name, &setting.value))
+            .collect(),
     })
 }
 
-/// Plugins have variables for credentials. Password policies are numbers or switches.
-fn is_secret(setting: &ServerSetting) -> bool {
-    ["_pwd", "_password", "_secret", "_secret_id", "_token"]
-        .iter()
-        .any(|suffix| setting.name.ends_with(suffix))
-        && !matches!(setting.value.as_str(), "ON" | "OFF")
+/// Returns the entry for the history. It has no value that is text, because that can be a secret.
+fn describe_change(change: &SettingEdit, [old, new]: &[String; 2]) -> Option<String> {
+    let verb = match change.action.as_ref()? {
+        Action::Value(_) => "change",
+        Action::UseFile(_) => "reset",
+        Action::Unshare(_) => return None,
+    };
+    let text = format!("{verb} the setting {}", change.name);
+    Some(match is_number_or_switch(old) && is_number_or_switch(new) {
+        true => format!("{text} from {old} to {new}"),
+        false => text,
+    })
 }
 
 /// Refuses the values that MySQL would accept, but that would shut out clients or reach the replicas changed.
 fn check_value(name: &str, value: &str) -> Result<(), Status> {
     if value.eq_ignore_ascii_case("default") {
         Err(invalid("use `quorate settings reset` for the default"))
-    } else if value.chars().count() > MAX_VALUE_LENGTH {
+    } else if value.len() > VALUE_BYTES_MAX {
         Err(invalid(format!(
-            "a shared value has at most {MAX_VALUE_LENGTH} characters"
+            "a shared value has at most {VALUE_BYTES_MAX} bytes"
         )))
     } else if name == "max_connections"
         && value
@@ -140,15 +144,16 @@ fn is_primary(context: &NodeContext) -> bool {
     matches!(context.phase(), MysqldLifecycleState::Primary { .. })
 }
 
+/// Returns the old and the new value.
 async fn apply(
     context: &NodeContext,
     session: &mut AdminSession,
     change: &SettingEdit,
     extra: &[String],
-) -> Result<(), Status> {
+) -> Result<[String; 2], Status> {
     // The name becomes part of a statement.
     let name = Some(&change.name)
-        .filter(|name| is_shared_setting(name))
+        .filter(|name| is_shareable_setting(name))
         .ok_or_else(|| invalid("this is not a shared setting"))?;
     if !is_primary(context) {
         return Err(Status::failed_precondition(
@@ -166,8 +171,12 @@ async fn apply(
         Action::Value(value) => {
             check_value(name, value)?;
             let has_unit = current.parse::<f64>().is_ok() && value.parse::<f64>().is_err();
-            if has_unit && !SIZES.contains(&name.as_str()) {
+            if has_unit && !SIZE_SUFFIXES.iter().any(|suffix| name.ends_with(suffix)) {
                 return Err(invalid(format!("{name} takes a number without a unit")));
+            }
+            if name == "init_connect" {
+                let checked = session.check_syntax(value).await;
+                checked.map_err(|error| invalid(error_chain(&error)))?;
             }
             session.set_global_exactly(name, &as_variable_value(value, &current)).await
         }
@@ -194,12 +203,30 @@ async fn apply(
     FeatureState::of(context)
         .sharing_requests
         .send_modify(|all| all.extend(requests));
-    Ok(())
+    let mut variables = session.global_variables().await.map_err(unavailable)?;
+    Ok([current, variables.remove(name).unwrap_or_default()])
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn history_has_only_numbers_and_switches() {
+        let change = SettingEdit {
+            name: "x".to_owned(),
+            action: Some(Action::UseFile(true)),
+        };
+        let describe = |values: [&str; 2]| describe_change(&change, &values.map(str::to_owned));
+        assert!(describe(["OFF", "ON"]).unwrap().ends_with("OFF to ON"));
+        assert!(describe(["DO 'secret'", "1"]).unwrap().ends_with(" x"));
+    }
+
+    #[test]
+    fn limit_of_a_value_is_in_bytes() {
+        assert!(check_value("init_connect", &"é".repeat(512)).is_ok());
+        assert!(check_value("init_connect", &"é".repeat(513)).is_err());
+    }
 
     #[test]
     fn credentials_are_secret_but_switches_are_not() {
@@ -208,12 +235,7 @@ mod tests {
             ("disconnect_on_expired_password", "ON", false),
             ("password_history", "3", false),
         ] {
-            let setting = ServerSetting {
-                name: name.into(),
-                value: value.into(),
-                ..Default::default()
-            };
-            assert_eq!(is_secret(&setting), expected, "{name}");
+            assert_eq!(is_secret_setting(name, value), expected, "{name}");
         }
     }
 }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use quorate_mysqld::{Host, is_same_value, is_shared_setting, option_value};
+use quorate_mysqld::{Host, is_same_value, is_shareable_setting, option_value};
 use quorate_net::Net;
 use quorate_role::MysqldLifecycleState;
 use tonic::Code;
@@ -72,7 +72,7 @@ async fn check_server<N: Net, H: Host>(
         })
         .collect();
     let shared = context.shared.settings.borrow().clone();
-    for (name, value) in shared.iter().filter(|(name, _)| is_shared_setting(name)) {
+    for (name, value) in shared.iter().filter(|(name, _)| is_shareable_setting(name)) {
         if option_value(&config.extra, name).is_some_and(|own| !is_same_value(&own, value)) {
             found.push(format!("the cluster's value of {name} overrides mysqld.extra: remove it there, or run `quorate settings reset {name}`"));
         }

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -11,7 +12,10 @@ use rustix::fs::FallocateFlags;
 
 use crate::core::monitor::runner::{CheckResult, CheckRun, PeriodicCheck};
 use crate::core::server::connector::ServerAccessError;
+use crate::core::shared_state::warnings::WarningKind;
 
+const NO_RESERVE: &str = "the file system cannot reserve space, so a full disk stops this node; use ext4 or XFS, or keep \
+    the disk from filling up";
 const RESERVE_BYTES_MAX: u64 = 256 << 20;
 /// The reserve is created only with this much free space, so it does not return right after its deletion.
 const FREE_BYTES_MIN: u64 = 2 * RESERVE_BYTES_MAX;
@@ -36,11 +40,26 @@ impl<N: Net, H: Host> PeriodicCheck<N, H> for DiskReserveCheck {
             .is_probe_full
             .borrow()
             .then(|| *disk.excess_binlog_bytes.borrow());
-        let updated = tokio::task::spawn_blocking(move || update_reserve(&path, purgeable)).await;
-        updated
-            .unwrap_or_else(|error| Err(error.into()))
-            .map_err(ServerAccessError::Files)
+        let update = move || (update_reserve(&path, purgeable), is_sparse(&path));
+        let updated = tokio::task::spawn_blocking(update).await;
+        let (updated, is_sparse) = updated.unwrap_or_else(|error| (Err(error.into()), false));
+        let is_unsupported = |error: &io::Error| error.kind() == io::ErrorKind::Unsupported;
+        let has_no_reserve = is_sparse || updated.as_ref().is_err_and(is_unsupported);
+        let text = has_no_reserve.then(|| NO_RESERVE.to_owned());
+        let warnings = &run.context.shared.warnings;
+        warnings.set(WarningKind::NoDiskReserve, text);
+        match updated {
+            Err(error) if !is_unsupported(&error) => Err(ServerAccessError::Files(error)),
+            _ => Ok(()),
+        }
     }
+}
+
+/// ZFS accepts `fallocate`, but only sets the file's length.
+fn is_sparse(path: &Path) -> bool {
+    const BLOCK_BYTES: u64 = 512;
+    path.metadata()
+        .is_ok_and(|file| file.blocks().saturating_mul(BLOCK_BYTES) < file.len() / 2)
 }
 
 /// `purgeable_bytes` is set if the disk is full.
@@ -71,9 +90,17 @@ fn update_reserve(path: &Path, purgeable_bytes: Option<u64>) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::MetadataExt;
-
     use super::*;
+
+    #[test]
+    fn file_without_blocks_is_no_reserve() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("reserve");
+        File::create(&path).unwrap().set_len(1 << 20).unwrap();
+        assert!(is_sparse(&path));
+        update_reserve(&path, None).unwrap();
+        assert!(!is_sparse(&path));
+    }
 
     #[test]
     fn reserve_is_allocated_and_given_up_only_for_a_larger_purge() {

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use quorate_mysqld::{
     AdminSession, AdminSessionError, Host, SharedSettings, TIME_ZONE_KEY, is_recorded_setting,
-    is_shared_setting,
+    is_shareable_setting,
 };
 use quorate_net::Net;
 use quorate_role::MysqldLifecycleState;
@@ -104,7 +104,7 @@ impl ProcessSettings {
             .iter()
             .chain(self.barrier.saved_stopwords());
         let mut variables: SharedSettings = (variables.iter().chain(overridden))
-            .filter(|(name, _)| is_shared_setting(name))
+            .filter(|(name, _)| is_shareable_setting(name))
             .map(|(name, value)| (name.clone(), value.clone()))
             .collect();
         // A process keeps the time zone that it was started with.
@@ -162,7 +162,7 @@ impl<N: Net, H: Host> SettingsSynchronizer<N, H> {
                 // The initial settings are the baseline for detecting changes, because a client may
                 // change a setting on a new primary before the first check.
                 let mut last_seen = SharedSettings::clone(&initial_settings);
-                last_seen.retain(|name, _| is_shared_setting(name));
+                last_seen.retain(|name, _| is_shareable_setting(name));
                 let zone = self.server.host.time_zone(&current);
                 last_seen.extend(zone.map(|zone| (TIME_ZONE_KEY.to_owned(), zone)));
                 self.process = ProcessSettings {
@@ -266,7 +266,9 @@ impl<N: Net, H: Host> SettingsSynchronizer<N, H> {
         // variable, but that may have been for a session only.
         let variables = &self.server.variables;
         let variables = variables
-            .read_if_changed(session, is_recorded_setting)
+            .read_if_changed(session, |name| {
+                is_recorded_setting(name) || is_shareable_setting(name)
+            })
             .await?;
         let mut local = self.process.own_settings(&variables);
         self.process.revert_lockout(session, &mut local).await?;

@@ -59,7 +59,7 @@ pub(crate) async fn find_cluster<N: Net, H: Host>(
         let mut waiting = UnjoinedNodeService::new(config, identity.incarnation);
         waiting.has_orphaned_data =
             data.host.datadir_exists() && !matches!(data.host.read_marker(), Ok(None));
-        if is_automatic && !data.host.datadir_exists() {
+        if !config.join_only && is_new(disk, data.host)? && !data.host.datadir_exists() {
             waiting.confirm_empty(initial_members(config));
         }
         let search = async {

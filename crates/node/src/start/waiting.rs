@@ -42,8 +42,8 @@ use crate::view::status_stream::StatusStream;
 /// How long in-flight requests may take to finish once the cluster has been discovered.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
 
-const BOOTSTRAP_HINT: &str = ". If the cluster is new, bootstrap exactly one node: `systemctl start quorate-bootstrap`, \
-    or `quorate node --bootstrap`";
+const BOOTSTRAP_HINT: &str = ". If the cluster is new, bootstrap exactly one node: `quorate install --bootstrap`, \
+    `systemctl start quorate-bootstrap` or `quorate node --bootstrap`";
 
 /// A minimal admin and HTTP service for a node that is not in a cluster yet. It reports that the
 /// node is waiting, and rejects all other requests.
@@ -66,10 +66,11 @@ impl UnjoinedNodeService {
             message: format!(
                 "not in a cluster yet, waiting for a peer that belongs to one: {}{}",
                 peer_names.join(", "),
-                if config.auto_bootstrap || config.join_only {
-                    ""
-                } else {
-                    BOOTSTRAP_HINT
+                match (config.auto_bootstrap, config.join_only) {
+                    (true, _) =>
+                        "; a new cluster is bootstrapped only if all nodes respond and are empty",
+                    (false, true) => "",
+                    (false, false) => BOOTSTRAP_HINT,
                 }
             ),
             gate_address: config.advertised.gate.to_string(),
@@ -100,8 +101,6 @@ impl UnjoinedNodeService {
     /// Reports to the peers that this node is empty, and that these nodes may form a new cluster.
     pub(crate) fn confirm_empty(&mut self, initial_members: Vec<u64>) {
         self.initial_members = initial_members;
-        self.report.view.message +=
-            "; a new cluster is bootstrapped only if all nodes respond and are empty";
     }
 
     /// Serves the status over gRPC and HTTP until `discovery` completes. Then closes its connections,

@@ -157,6 +157,7 @@ impl LocalNodeStatusBuilder {
         ServiceHealth {
             warnings,
             proxy_port: port.map_or(0, u32::from),
+            read_write_address: self.context.config.read_write_address(),
             ..self.context.shared.service.borrow().clone()
         }
     }

@@ -529,7 +529,12 @@ impl PumpHooks for LeaseCheckingForwardHooks<'_> {
 
     fn on_sent_to_client(&mut self, bytes: &[u8]) {
         self.has_responded = true;
-        self.greeting.server_sent(bytes);
+        if self.greeting.session_id().is_none() {
+            self.greeting.server_sent(bytes);
+            if let Some(id) = self.greeting.session_id() {
+                self.service.parts.server_sessions.on_session_started(id);
+            }
+        }
         self.service.metrics.to_client.inc_by(bytes.len() as u64);
     }
 }

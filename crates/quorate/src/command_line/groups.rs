@@ -9,7 +9,10 @@ const LINE_WIDTH: usize = 80;
 
 /// The headings with their commands, in the order of the help and of the reference page.
 pub(super) const GROUPS: &[(&str, &[&str])] = &[
-    ("Getting started", &["demo", "init", "account", "sql"]),
+    (
+        "Getting started",
+        &["demo", "init", "install", "account", "sql"],
+    ),
     ("Running nodes", &["node", "check", "mysqld", "log"]),
     ("Running proxies", &["add-proxy", "proxy"]),
     (

@@ -3,52 +3,68 @@
 use std::fmt::Write;
 use std::path::Path;
 
-use quorate_client::files::hosts::NodeIdHostAndRole;
 use quorate_client::output::shell::{local_path_arg, shell_quote};
 
-/// Renders the remaining manual steps. Indented lines are shell commands.
-pub(super) fn render(out: &Path, machines: &[NodeIdHostAndRole], prometheus: bool) -> String {
+use super::ClusterPlan;
+use super::source::instructions::{render_report, render_steps};
+
+/// Renders the remaining manual steps. Lines with an indentation of two spaces after an empty one are shell commands.
+pub(super) fn render(out: &Path, plan: &ClusterPlan<'_>) -> String {
     let dir = shell_quote(&local_path_arg(out));
     let mut text = format!("Wrote {dir}, with a directory for each node.\n");
+    text.extend(plan.source.map(|(source, _)| render_report(source)));
     text.push_str("\nInstall the package on each machine. Then run on this machine:\n\n");
-    for machine in machines {
+    for machine in plan.machines {
         let from = shell_quote(&format!("{}/{}", local_path_arg(out), machine.dir_name()));
         let to = shell_quote(&format!("{}:", machine.host.bracketed()));
         let _ = writeln!(text, "  scp -r {from} {to}");
     }
-    for machine in machines {
+    let Some((first, others)) = plan.machines.split_first() else {
+        return text;
+    };
+    for machine in others {
         let (host, name) = (&machine.host, machine.dir_name());
-        let (purpose, start) = match machine.id {
-            1 => (
-                ", first and only once, to bootstrap the cluster",
-                "sudo systemctl enable quorate && sudo systemctl start quorate-bootstrap",
-            ),
-            _ => ("", "sudo systemctl enable --now quorate"),
-        };
-        let _ = write!(
-            text,
-            "\nOn {host}{purpose}:\n\n  \
-             sudo install -o mysql -g mysql -m 600 {name}/* /etc/quorate/ && rm -r {name}\n  \
-             sudo -u mysql quorate check --config /etc/quorate/node.toml &&\n    {start}\n"
-        );
+        let _ = write!(text, "\nOn {host}:\n\n  sudo quorate install {name}\n");
     }
-    if let Some(first) = machines.first() {
-        let admin_address = shell_quote(&format!("{}:7013", first.host.bracketed()));
-        let _ = write!(
+    let host = &first.host;
+    let _ = match plan.source {
+        Some((source, file)) => write!(text, "{}", render_steps(source, file, first, &dir)),
+        None => write!(
             text,
-            "\nWatch the nodes start:\n\n  quorate status --addr {admin_address} --certs {dir} --watch\n\n\
-             Then create an account for an application, on {}:\n\n  \
-             sudo -u mysql quorate account --config /etc/quorate/node.toml --name app --database shop\n",
-            first.host
-        );
-    }
-    append_operations_steps(&mut text, &dir, prometheus);
+            "\nOn {host}, bootstrap the cluster, and create an account for an application:\n\n  \
+             sudo quorate install {} --bootstrap\n  sudo quorate account --name app --database shop\n",
+            first.dir_name()
+        ),
+    };
+    let admin_address = shell_quote(&format!("{}:7013", host.bracketed()));
+    let _ = write!(
+        text,
+        "\nWait on this machine until all nodes are healthy:\n\n  quorate status --addr {admin_address} --certs {dir} --wait 60m\n"
+    );
+    append_proxy_steps(&mut text, &dir, plan);
+    append_operations_steps(&mut text, &dir, plan.prometheus);
     let _ = write!(
         text,
         "\nKeep {dir} private: ca-key.pem can sign new certificates, and admin.pem grants \
          administrative access to the cluster.\n"
     );
     text
+}
+
+fn append_proxy_steps(text: &mut String, dir: &str, plan: &ClusterPlan<'_>) {
+    for name in plan.proxies {
+        let _ = write!(
+            text,
+            "\nThe nodes' files are ready for the proxy {name}, so they need no edit or restart. Copy {dir}/proxy-{name} to each\n\
+             machine of that application, which then connects to 127.0.0.1:7010:\n\n  sudo quorate install proxy-{name}\n"
+        );
+    }
+    if plan.proxies.is_empty() && plan.source.is_none() {
+        text.push_str(
+            "\nA proxy beside each application keeps its connections when a node fails. To prepare one, run\n\
+             `quorate add-proxy NAME` before you copy the nodes' files. Later, the first proxy needs a rolling restart.\n",
+        );
+    }
 }
 
 /// Appends the steps for the backup host and, if requested, the Prometheus host.

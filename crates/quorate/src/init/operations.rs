@@ -5,6 +5,7 @@ use std::fmt::Write;
 
 use quorate_client::files::ca::{CertificateAuthority, GeneratedFile};
 use quorate_client::files::hosts::NodeIdHostAndRole;
+use quorate_config::Secrets;
 
 /// Name of the environment file that the package's backup units read.
 pub(super) const BACKUP_FILE: &str = "backup.env";
@@ -66,4 +67,16 @@ pub(super) fn client_config(machines: &[NodeIdHostAndRole]) -> GeneratedFile {
         toml::Value::from(addresses)
     );
     ("client.toml".to_owned(), text, 0o644)
+}
+
+/// Returns the description of the cluster for `quorate follow`.
+pub(super) fn follower_config(machines: &[NodeIdHostAndRole], secrets: &Secrets) -> String {
+    let servers = || machines.iter().filter(|machine| !machine.witness);
+    let [grpc, feeds] =
+        [7013, 7012].map(|port| toml::Value::from(addresses_with_port(servers(), port)));
+    format!(
+        "# This cluster, for `quorate follow`.\n[cluster]\naddress = {grpc}\ncerts = \".\"\n\n[binlog]\naddress = {feeds}\n\
+         password = {}\nca = \"ca.pem\"\ncert = \"monitoring.pem\"\nkey = \"monitoring-key.pem\"\n",
+        toml::Value::from(secrets.feed.expose())
+    )
 }

@@ -3,7 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use quorate_client::files::hosts::NodeIdHostAndRole;
+use quorate_mysqld::{ChangedOption, Severity};
 use serde::Serialize;
+
+use super::source::SourceServer;
 
 /// The nodes and files that were generated, and the remaining manual steps.
 #[derive(Serialize)]
@@ -13,6 +16,22 @@ pub(super) struct GeneratedClusterFilesReport {
     /// Sorted paths, relative to `dir`.
     files: Vec<PathBuf>,
     instructions: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    source: Option<SourceSummary>,
+}
+
+/// The findings of `--from`.
+#[derive(Serialize)]
+struct SourceSummary {
+    changed_options: Vec<ChangedOption>,
+    problems: Vec<SourceProblem>,
+}
+
+#[derive(Serialize)]
+struct SourceProblem {
+    problem: String,
+    remedy: String,
+    is_blocking: bool,
 }
 
 #[derive(Serialize)]
@@ -43,7 +62,23 @@ impl GeneratedClusterFilesReport {
             nodes: nodes.collect(),
             files,
             instructions,
+            source: None,
         }
+    }
+
+    pub(super) fn with_source(self, source: Option<&SourceServer>) -> Self {
+        let source = source.map(|source| {
+            let problems = source.problems.iter().map(|finding| SourceProblem {
+                problem: finding.problem.clone(),
+                remedy: finding.advice.clone(),
+                is_blocking: finding.severity == Severity::Blocking,
+            });
+            SourceSummary {
+                changed_options: source.options.changed.clone(),
+                problems: problems.collect(),
+            }
+        });
+        Self { source, ..self }
     }
 
     pub(super) fn format(&self) -> String {

@@ -13,12 +13,20 @@ fn parse(hosts: &[&str], witness: Option<&str>) -> anyhow::Result<Vec<NodeIdHost
     hosts::parse_new_cluster(&hosts, witness)
 }
 
+fn plan(machines: &[NodeIdHostAndRole], prometheus: bool) -> ClusterPlan<'_> {
+    ClusterPlan {
+        machines,
+        prometheus,
+        ..ClusterPlan::default()
+    }
+}
+
 #[test]
 fn generates_valid_files_for_every_node() {
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("new/cluster");
     let hosts = ["db1.example", "10.0.0.2", "[2001:DB8::3]"];
-    generate(&out, &parse(&hosts, None).unwrap(), false).unwrap();
+    generate(&out, &plan(&parse(&hosts, None).unwrap(), false)).unwrap();
     for id in 1..=3 {
         let node = out.join(format!("node-{id}"));
         let config = Config::load(&node.join("node.toml")).unwrap();
@@ -59,7 +67,7 @@ fn generates_valid_files_for_every_node() {
 fn two_servers_get_witness() {
     let dir = tempfile::tempdir().unwrap();
     let machines = parse(&["db1", "db2"], Some("small")).unwrap();
-    generate(dir.path(), &machines, false).unwrap();
+    generate(dir.path(), &plan(&machines, false)).unwrap();
     let witness = dir.path().join("node-3");
     let config = Config::load(&witness.join("node.toml")).unwrap();
     assert!(config.witness);
@@ -71,6 +79,9 @@ fn two_servers_get_witness() {
         add_witness: None,
         witness: None,
         prometheus: false,
+        proxy: Vec::new(),
+        from: None,
+        time_zone: None,
         out: PathBuf::new(),
         output: OutputArgs::default(),
     };
@@ -138,7 +149,7 @@ fn rejects_nonempty_dir_and_cleans_up_on_failure() {
     // Block the creation of the last node's directory.
     let machines = parse(&["a", "b", "c"], None).unwrap();
     std::fs::write(dir.path().join("node-3"), "").unwrap();
-    assert!(generate(dir.path(), &machines, false).is_err());
+    assert!(generate(dir.path(), &plan(&machines, false)).is_err());
     assert!(!dir.path().join("ca-key.pem").exists());
     assert!(!dir.path().join("node-1").exists());
     assert_eq!(std::fs::read(&user_file).unwrap(), b"data");
@@ -147,16 +158,16 @@ fn rejects_nonempty_dir_and_cleans_up_on_failure() {
 #[test]
 fn instructions_cover_every_machine() {
     let machines = parse(&["db1", "2001:db8::2", "db3"], None).unwrap();
-    let text = instructions::render(Path::new("my cluster"), &machines, false);
+    let text = instructions::render(Path::new("my cluster"), &plan(&machines, false));
     for line in [
         "  scp -r 'my cluster/node-1' db1:",
         "  scp -r 'my cluster/node-2' '[2001:db8::2]:'",
-        "    sudo systemctl enable --now quorate",
-        "  quorate status --addr db1:7013 --certs 'my cluster' --watch",
+        "  sudo quorate install node-3",
+        "  quorate status --addr db1:7013 --certs 'my cluster' --wait 60m",
     ] {
         assert!(text.lines().any(|found| found == line), "{line} in\n{text}");
     }
-    assert_eq!(text.matches("start quorate-bootstrap").count(), 1);
+    assert_eq!(text.matches("--bootstrap").count(), 1);
 }
 
 #[test]
@@ -164,7 +175,7 @@ fn manual_matches_generated_config() {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/getting-started/install.md");
     let page = std::fs::read_to_string(page).unwrap();
     let machines = parse(&["10.0.0.1", "10.0.0.2", "10.0.0.3"], None).unwrap();
-    let text = node_config::render(&machines[0], &machines, false);
+    let text = node_config::render(&machines[0], &plan(&machines, false));
     let lines = text.split_inclusive('\n');
     let text: String = lines.filter(|line| !line.starts_with('#')).collect();
     assert!(page.contains(&format!("```toml\n{text}```\n")), "{text}");
@@ -174,7 +185,7 @@ fn manual_matches_generated_config() {
 fn generates_prometheus_and_backup_files() {
     let dir = tempfile::tempdir().unwrap();
     let machines = parse(&["db1", "2001:db8::2"], Some("small")).unwrap();
-    generate(dir.path(), &machines, true).unwrap();
+    generate(dir.path(), &plan(&machines, true)).unwrap();
     let read = |name: &str| std::fs::read_to_string(dir.path().join(name)).unwrap();
     let servers = "\nNODES=db1:7013,[2001:db8::2]:7013\n";
     let backup = read("backup/backup.env");
@@ -206,18 +217,20 @@ fn generates_prometheus_and_backup_files() {
 }
 
 #[test]
-fn lists_every_written_file() {
+fn prepared_proxy_needs_no_edit_of_the_nodes() {
     let dir = tempfile::tempdir().unwrap();
-    let hosts = ["db1", "db2", "db3"];
-    let mut listed = generate(dir.path(), &parse(&hosts, None).unwrap(), true).unwrap();
-    let (mut found, mut pending) = (Vec::new(), vec![dir.path().to_owned()]);
-    while let Some(path) = pending.pop() {
-        match path.read_dir() {
-            Ok(entries) => pending.extend(entries.map(|entry| entry.unwrap().path())),
-            Err(_) => found.push(path.strip_prefix(dir.path()).unwrap().to_owned()),
-        }
+    let machines = parse(&["db1", "db2", "db3"], None).unwrap();
+    let plan = ClusterPlan {
+        proxies: &["shop".to_owned()],
+        ..plan(&machines, false)
+    };
+    generate(dir.path(), &plan).unwrap();
+    let config = Config::load(&dir.path().join("node-2/node.toml")).unwrap();
+    assert_eq!(config.listen.proxies.unwrap().port(), Some(7019));
+    assert!(config.tls.unwrap().proxy_ca.unwrap().exists());
+    let files = list_files(dir.path()).unwrap();
+    for file in ["ca.pem", "node-3/secrets.toml", "proxy-shop/proxy.toml"] {
+        assert!(files.contains(&file.into()), "{file}");
     }
-    listed.sort();
-    found.sort();
-    assert_eq!(listed, found);
+    assert!(instructions::render(dir.path(), &plan).contains("quorate install proxy-shop"));
 }

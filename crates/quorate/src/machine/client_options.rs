@@ -7,9 +7,12 @@ use anyhow::Context;
 use quorate_client::cluster::address::NodeAddressArgs;
 use quorate_client::cluster::credentials::{connect_address, load_node_config};
 use quorate_client::cluster::discovery::ClusterDiscoverySources;
+use quorate_client::cluster::status;
 use quorate_client::files::init_dir::ClusterConfigDirectory;
 use quorate_config::Config;
-use quorate_net::Endpoint;
+use quorate_mysql_wire::ClientTls;
+use quorate_net::{Endpoint, source_tls_config};
+use quorate_types::SourceLogin;
 
 /// The read-write port that `quorate init` configures.
 const DEFAULT_PORT: u16 = 7010;
@@ -32,16 +35,24 @@ pub(crate) fn merge(connection: &[OsString], user: &[OsString]) -> Vec<OsString>
     [first, connection, rest].concat()
 }
 
-pub(crate) fn read_write_address(node: &NodeAddressArgs) -> Endpoint {
-    match local_node_at(node) {
-        Some(config) => connect_address(&config.listen.read_write),
-        None => {
-            let host = node.addr.to_string();
-            let host = host.rsplit_once(':').map_or("", |(host, _)| host);
-            let port = generated_port(node).unwrap_or(DEFAULT_PORT);
-            Endpoint::Tcp(format!("{host}:{port}"))
-        }
+/// Asks the node for the number of its port only if no file on this machine has it.
+pub(crate) async fn read_write_address(node: &NodeAddressArgs) -> Endpoint {
+    if let Some(config) = local_node_at(node) {
+        return connect_address(&config.listen.read_write);
     }
+    let host = node.addr.to_string();
+    let host = host.rsplit_once(':').map_or("", |(host, _)| host);
+    let port = match generated_port(node) {
+        Some(port) => port,
+        None => reported_port(node).await.unwrap_or(DEFAULT_PORT),
+    };
+    Endpoint::Tcp(format!("{host}:{port}"))
+}
+
+async fn reported_port(node: &NodeAddressArgs) -> Option<u16> {
+    let status = status::fetch(node).await.ok()?;
+    let own = status.nodes.iter().find(|it| Some(it.id) == status.node)?;
+    own.read_write.parse::<Endpoint>().ok()?.port()
 }
 
 pub(crate) fn ca_file(node: &NodeAddressArgs) -> anyhow::Result<Option<PathBuf>> {
@@ -52,8 +63,26 @@ pub(crate) fn ca_file(node: &NodeAddressArgs) -> anyhow::Result<Option<PathBuf>>
     Ok(ca)
 }
 
-pub(crate) fn cluster_options(node: &NodeAddressArgs) -> anyhow::Result<Vec<OsString>> {
-    let address = read_write_address(node);
+/// Returns the TLS settings that verify the application port at `address`.
+pub(crate) fn port_tls(node: &NodeAddressArgs, address: &Endpoint) -> anyhow::Result<ClientTls> {
+    let mut login = SourceLogin::default();
+    // The certificate does not name loopback addresses.
+    if !address.is_local() {
+        let ca =
+            ca_file(node)?.context("pass --certs with the directory of the cluster's ca.pem")?;
+        login.ca = std::fs::read_to_string(&ca)
+            .with_context(|| format!("failed to read {}", ca.display()))?;
+        anyhow::ensure!(!login.ca.is_empty(), "{} is empty", ca.display());
+    }
+    let (config, server_name) = source_tls_config(&login, address.host().unwrap_or_default())?;
+    Ok(ClientTls {
+        config,
+        server_name,
+    })
+}
+
+pub(crate) async fn cluster_options(node: &NodeAddressArgs) -> anyhow::Result<Vec<OsString>> {
+    let address = read_write_address(node).await;
     let (host, port) = address
         .host()
         .zip(address.port())

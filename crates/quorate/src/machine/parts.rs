@@ -10,18 +10,40 @@ use quorate_client::local_host::{
 use quorate_client::output::time::{now, to_unix_ms};
 use quorate_config::Config;
 use quorate_mysqld::{
-    LocalMysqldManager, LocalMysqldOptions, MysqlInstallation, MysqldSettings, PreflightFinding,
-    Severity, TemplateDatadir, check_apparmor, default_cache, prepare_seed_with,
+    Host as _, LocalMysqldManager, LocalMysqldOptions, MysqlInstallation, MysqldSettings,
+    PreflightFinding, Severity, TemplateDatadir, check_apparmor, default_cache, prepare_seed_with,
 };
 use quorate_net::TokioNet;
 use quorate_node::{NodeDependencies, NodeRuntimes};
 use quorate_storage::{SledDisk, SledOptions};
 
-use crate::machine::{open_files, peer_mysql};
+use crate::machine::{open_files, peer_mysql, time_zone};
+
+/// Returns a problem for which a node must not start, or write anything to its directory.
+pub(crate) fn check_before_start(config: &Config) -> Option<PreflightFinding> {
+    let wrong_dir = config.dir.join("mysql.ibd").exists().then(|| {
+        PreflightFinding::new(
+            Severity::Blocking,
+            format!("`dir` is {}, a MySQL data directory", config.dir.display()),
+            "choose another `dir`, and move this directory into it as its subdirectory `mysql`",
+        )
+    });
+    let zone = config.mysqld.initial_time_zone.as_deref();
+    let unknown_zone = zone
+        .filter(|zone| time_zone::find(zone).is_none())
+        .map(|zone| {
+            PreflightFinding::new(
+                Severity::Blocking,
+                format!("mysqld.initial_time_zone is {zone}, which this machine does not know"),
+                "correct the name, or install the package tzdata",
+            )
+        });
+    wrong_dir.or(unknown_zone).or(check_initial_copy(config))
+}
 
 /// Returns a finding if an initial copy has not finished. Starting without it would create an empty
 /// cluster that accepts writes.
-pub(crate) fn check_initial_copy(config: &Config) -> Option<PreflightFinding> {
+fn check_initial_copy(config: &Config) -> Option<PreflightFinding> {
     let copy_dir = initial_copy_dir(config);
     (copy_dir.exists() && !config.mysql_dir().exists()).then(|| {
         PreflightFinding::new(
@@ -65,7 +87,7 @@ pub(crate) fn host(
     installation: MysqlInstallation,
     seed: TemplateDatadir,
 ) -> anyhow::Result<LocalMysqldManager> {
-    Ok(LocalMysqldManager::new(LocalMysqldOptions {
+    let host = LocalMysqldManager::new(LocalMysqldOptions {
         installation,
         seed,
         launcher: std::env::current_exe().context("failed to locate the quorate binary")?,
@@ -74,7 +96,11 @@ pub(crate) fn host(
         log_file: config.dir.join("mysqld.log"),
         pid_file: config.mysqld_pid_file(),
         service_manager: config.service_manager(),
-    }))
+    });
+    if let Some(zone) = &config.mysqld.initial_time_zone {
+        host.set_time_zone(zone);
+    }
+    Ok(host)
 }
 
 /// Builds the components of a node that runs mysqld, downloading MySQL first if necessary.

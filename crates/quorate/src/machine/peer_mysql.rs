@@ -43,9 +43,13 @@ pub(crate) async fn requirement(
     }
     // During an upgrade of MySQL, the peers run different series.
     let peers = running_peers(config).await;
-    match peers.is_empty() {
+    let mut versions: Vec<_> = peers.iter().map(|peer| peer.version).collect();
+    let initial = config.mysqld.initial_version.as_deref();
+    let initial = initial.filter(|_| versions.is_empty());
+    versions.extend(initial.and_then(|version| Version::parse(version).ok()));
+    match versions.is_empty() {
         true => VersionRequirement::Any,
-        false => VersionRequirement::Cluster(peers.iter().map(|peer| peer.version).collect()),
+        false => VersionRequirement::Cluster(versions),
     }
 }
 

@@ -34,7 +34,7 @@ pub(crate) fn reexec() -> anyhow::Error {
 /// its cluster.
 fn restart_arguments(arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
     arguments
-        .filter(|argument| argument != "--bootstrap")
+        .filter(|argument| argument != "--bootstrap" && argument != "--bootstrap-if-empty")
         .collect()
 }
 

@@ -54,6 +54,9 @@ struct SettingRow {
 #[derive(Serialize)]
 pub(super) struct SettingsReport {
     settings: Vec<SettingRow>,
+    /// The primary's value before `set` or `reset`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    old_value: Option<String>,
 }
 
 impl SettingsReport {
@@ -82,7 +85,13 @@ impl SettingsReport {
                 .into_iter()
                 .map(|(state, nodes)| SettingRow { state, nodes })
                 .collect(),
+            old_value: None,
         }
+    }
+
+    pub(super) fn with_old_value(self, value: &str) -> Self {
+        let old_value = Some(value.to_owned());
+        Self { old_value, ..self }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -104,6 +113,8 @@ impl SettingsReport {
                 format!("{}{note}", state.value).replace(char::is_control, " "),
             ]
         });
-        format_table(["NAME", "NODES", "ORIGIN", "VALUE"], rows)
+        let old = self.old_value.as_ref();
+        let old = old.map(|value| format!("The old value was {value:?}.\n"));
+        format_table(["NAME", "NODES", "ORIGIN", "VALUE"], rows) + &old.unwrap_or_default()
     }
 }

@@ -13,6 +13,7 @@ use crate::v1::service_health::Warning;
 pub(super) fn service_to_wire(service: &ServiceHealth) -> v1::ServiceHealth {
     v1::ServiceHealth {
         proxy_port: service.proxy_port,
+        read_write_address: service.read_write_address.clone(),
         commit_problem: service.commit_problem.clone(),
         login_problem: service.login_problem.clone(),
         disk_sync_us: service.disk_sync_us,
@@ -32,6 +33,7 @@ pub(super) fn service_to_wire(service: &ServiceHealth) -> v1::ServiceHealth {
 pub(super) fn service_from_wire(service: v1::ServiceHealth) -> ServiceHealth {
     ServiceHealth {
         proxy_port: service.proxy_port,
+        read_write_address: service.read_write_address,
         commit_problem: service.commit_problem,
         login_problem: service.login_problem,
         disk_sync_us: service.disk_sync_us,

@@ -44,6 +44,7 @@ fn node_view(role: Role) -> NodeView {
         commit_us: 1900,
         service: quorate_types::ServiceHealth {
             commit_problem: "the disk is full".to_owned(),
+            read_write_address: "db1:7010".to_owned(),
             login_problem: "too many connections".to_owned(),
             disk_sync_us: 400,
             disk_wait_ms: 3,

@@ -1657,6 +1657,9 @@ pub struct ServiceHealth {
     /// The node's port for standalone proxies, on the host of its gate. 0 if it has none.
     #[prost(uint32, tag = "20")]
     pub proxy_port: u32,
+    /// The address of the node's read-write port for applications, as HOST:PORT.
+    #[prost(string, tag = "21")]
+    pub read_write_address: ::prost::alloc::string::String,
     /// The problems that need an operator, but do not make the node unhealthy.
     #[prost(message, repeated, tag = "8")]
     pub warnings: ::prost::alloc::vec::Vec<service_health::Warning>,
@@ -1873,6 +1876,9 @@ pub struct ServerSetting {
     /// Whether an operator has changed it on the running server.
     #[prost(bool, tag = "5")]
     pub is_customized: bool,
+    /// Whether this node can share it. Nodes of release 0.4.0 do not report that, and share no tuning variable.
+    #[prost(bool, tag = "6")]
+    pub is_shareable: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TemplateRequest {

@@ -26,13 +26,16 @@ enum AccountHostPatternProblem {
     DependsOnNodeAddress,
     /// The host is a name, and mysqld does not resolve names.
     IsHostName,
+    /// The user has no other account than one for the Unix socket.
+    IsOnlyLocalhost,
 }
 
 impl AccountHostPatternProblem {
     fn classify(host: &str, enforces_hosts: bool) -> Option<Self> {
         // With `skip_name_resolve`, `localhost` means the Unix socket only, as on a standalone server.
-        if host.eq_ignore_ascii_case("localhost") || host.chars().all(|ch| matches!(ch, '%' | '.'))
-        {
+        if host.eq_ignore_ascii_case("localhost") {
+            return Some(Self::IsOnlyLocalhost);
+        } else if host.chars().all(|ch| matches!(ch, '%' | '.')) {
             return None;
         }
         let pattern = HostPattern::parse(host);
@@ -76,6 +79,12 @@ impl AccountHostPatternProblem {
                 "accounts for host names cannot log in through the application ports",
                 "mysqld runs with skip_name_resolve. Change the host to an address or a subnet with RENAME USER",
             ),
+            Self::IsOnlyLocalhost => (
+                Severity::Warning,
+                "accounts for localhost cannot log in through the application ports or a proxy",
+                "give each application a second account, for a subnet that contains its machine and all nodes. \
+                 Lock the accounts that you do not need",
+            ),
         };
         let problem = format!("{problem}: {}", accounts.join(", "));
         PreflightFinding::new(severity, problem, advice)
@@ -88,8 +97,11 @@ impl AdminSession {
         &mut self,
         enforces_hosts: bool,
     ) -> Result<Vec<PreflightFinding>, AdminSessionError> {
-        let sql =
-            "SELECT User, Host FROM mysql.user WHERE account_locked = 'N' ORDER BY User, Host";
+        // The accounts that are meant for the socket need no other, and neither does a user that has one.
+        let sql = "SELECT User, Host FROM mysql.user u WHERE account_locked = 'N' AND (Host <> 'localhost' \
+                   OR User NOT IN ('root', 'debian-sys-maint') AND plugin <> 'auth_socket' AND NOT EXISTS \
+                   (SELECT 1 FROM mysql.user o WHERE o.User = u.User AND o.account_locked = 'N' \
+                   AND o.Host NOT IN ('localhost', '127.0.0.1', '::1'))) ORDER BY User, Host";
         let action = "list the hosts of accounts";
         let accounts: Vec<_> = self.collect_rows(action, sql, text_pair).await?;
         let mut affected: BTreeMap<AccountHostPatternProblem, Vec<String>> = BTreeMap::new();

@@ -75,6 +75,7 @@ impl<N: Net, H: Host> PeriodicCheck<N, H> for ServiceHealthCheck {
         let data_free = context.shared.data_disk.usage.borrow().free_bytes;
         let service = ServiceHealth {
             proxy_port: 0,
+            read_write_address: String::new(),
             commit_problem: commit_problem.or(unresponsive.clone()).unwrap_or_default(),
             login_problem: login_problem.or(unresponsive).unwrap_or_default(),
             disk_sync_us: u64::try_from(sync.as_micros()).unwrap_or(u64::MAX),

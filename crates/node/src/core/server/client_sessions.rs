@@ -37,6 +37,8 @@ pub(crate) struct ClientSessions<N> {
     variables: ServerVariables,
     login_probe: LoginProbe<N>,
     pub(crate) limiter: ConnectionLimiter,
+    /// The ids of the gate's sessions. A periodic check removes those that have ended.
+    pub(crate) gate_sessions: parking_lot::Mutex<BTreeSet<u64>>,
     session: Mutex<Option<AdminSession>>,
     /// The sessions that the gate has killed and that may still exist, which no user has cancelled.
     killed: parking_lot::Mutex<BTreeSet<u32>>,
@@ -58,6 +60,7 @@ impl<N: Net> ClientSessions<N> {
             limiter: ConnectionLimiter::new(variables.clone()),
             variables,
             login_probe,
+            gate_sessions: parking_lot::Mutex::default(),
             session: Mutex::default(),
             killed: parking_lot::Mutex::default(),
             transactions: Mutex::default(),
@@ -124,6 +127,10 @@ impl<N: Net> ClientSessions<N> {
 }
 
 impl<N: Net> MysqldSessionControl for ClientSessions<N> {
+    fn on_session_started(&self, id: u32) {
+        self.gate_sessions.lock().insert(id.into());
+    }
+
     fn kill_session(&self, id: u32) -> BoxFuture<'_, bool> {
         Box::pin(async move {
             let kill =

@@ -23,6 +23,8 @@ pub(crate) enum WarningKind {
     TakeoverIncomplete,
     StateNotSaved,
     SettingNotApplied,
+    DirectSessions,
+    NoDiskReserve,
 }
 
 impl WarningKind {
@@ -44,6 +46,8 @@ impl WarningKind {
             Self::TakeoverIncomplete => "takeover_incomplete",
             Self::StateNotSaved => "state_not_saved",
             Self::SettingNotApplied => "setting_not_applied",
+            Self::DirectSessions => "direct_sessions",
+            Self::NoDiskReserve => "no_disk_reserve",
         }
     }
 }

@@ -95,7 +95,9 @@ fn confirmation(
     if reply.node.as_ref().map(|responder| responder.id) != Some(node.0) {
         Err("a different node responds at the peer's address")
     } else if reply.initial_members.is_empty() {
-        Err("the peer has data, or does not have auto_bootstrap = true")
+        Err(
+            "the peer has data, has join_only = true, or runs an older version without auto_bootstrap = true",
+        )
     } else if reply.initial_members != members {
         Err("the peer's configuration lists different nodes")
     } else {

@@ -8,10 +8,11 @@ use quorate_consensus::{AppliedState, Consensus};
 use quorate_mysqld::{
     AdminSession, AdminSessionError, BinlogFiles, CONTROL_USER, DatadirMarker,
     DatadirOrProcessError, Host, INITIAL_SOURCE_FILE, InternalAccountPasswords, MysqldSettings,
-    Severity, Signal, TemporaryServer, TemporaryServerError, Version, ensure_stopped,
+    OriginalFiles, Severity, Signal, TemporaryServer, TemporaryServerError, Version,
+    ensure_stopped,
 };
 use quorate_net::Net;
-use quorate_types::{Command, GtidSet};
+use quorate_types::{Command, GtidSet, error_chain};
 use quorate_wire::{decode_message, writer_from_wire};
 use tokio::time::timeout;
 
@@ -159,14 +160,34 @@ impl<N: Net, H: Host> ExistingDatadir<'_, N, H> {
     ///
     /// The temporary server is read-only, unreachable for clients, and runs no scheduled events.
     /// This is safe to repeat: it changes only the accounts, the binlog files and, if it was empty,
-    /// `gtid_executed`.
+    /// `gtid_executed`. A refusal removes the accounts and the files that it has added.
     pub(crate) async fn prepare(
         &self,
     ) -> Result<BootstrapDataFingerprint, BootstrapFromDatadirError> {
         let host = self.host;
         let version =
             Version::parse_supported(self.server_version).map_err(AdminSessionError::from)?;
-        self.claim_data_dir().await?;
+        let original = OriginalFiles::list(host.datadir());
+        let prepared = match self.claim_data_dir().await {
+            Ok(()) => self.run_server(version).await,
+            Err(error) => Err(error),
+        };
+        // After a kill, the init file shows the next attempt who has left the binlog open.
+        let is_closed = matches!(
+            host.with_binlogs(BinlogFiles::find_unclosed).await,
+            Ok(None)
+        );
+        if prepared.is_err() && (!host.has_init_file() || is_closed && host.is_datadir_free()?) {
+            original.remove_additions();
+        }
+        prepared
+    }
+
+    async fn run_server(
+        &self,
+        version: Version,
+    ) -> Result<BootstrapDataFingerprint, BootstrapFromDatadirError> {
+        let host = self.host;
         let script = InternalAccountPasswords::from(self.secrets).script_for_new_cluster(version);
         host.write_init_file(&script.map_err(AdminSessionError::Random)?)?;
         let mut settings = self.settings.clone();
@@ -177,16 +198,22 @@ impl<N: Net, H: Host> ExistingDatadir<'_, N, H> {
             check_and_prepare(&mut login.await?).await
         };
         let prepared = prepared.await;
-        // SIGTERM is safe because the server is read-only and not a semi-sync source. After an
-        // error, kill it and discard whatever it was doing.
-        let signal = match prepared {
-            Ok(_) => Signal::Terminate,
-            Err(_) => Signal::Kill,
+        // SIGTERM is safe because the server is read-only and not a semi-sync source. After another
+        // error than a refusal, kill it and discard whatever it was doing.
+        let is_usable = matches!(
+            prepared,
+            Ok(_) | Err(BootstrapFromDatadirError::Forbidden(_))
+        );
+        let signal = match is_usable {
+            true => Signal::Terminate,
+            false => Signal::Kill,
         };
         if let Some(stalled) = server.stop(signal).await? {
             return Err(TemporaryServerError::Stalled(stalled).into());
         }
-        host.remove_init_file()?;
+        if is_usable {
+            host.remove_init_file()?;
+        }
         prepared
     }
 
@@ -233,6 +260,9 @@ async fn check_and_prepare(
         forbidden.push_str(&format!("\n  {finding}"));
     }
     if !forbidden.is_empty() {
+        if let Err(error) = session.drop_node_accounts().await {
+            tracing::warn!(error = %error_chain(&error), "the refused data keeps the node's accounts");
+        }
         return Err(BootstrapFromDatadirError::Forbidden(forbidden));
     }
     if session.gtid_executed().await?.is_empty() {

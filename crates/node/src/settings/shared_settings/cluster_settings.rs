@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use quorate_mysqld::{
     AdminSession, AdminSessionError, Host, RESTORED_SETTINGS_FILE, SharedSettings, TIME_ZONE_KEY,
-    is_shared_setting, setting_for_apply_error,
+    is_shareable_setting, is_shared_setting, setting_for_apply_error,
 };
 
 use crate::core::context::NodeContext;
@@ -99,7 +99,7 @@ impl<H: Host> ClusterSettings<H> {
         let node = view.nodes.get(&primary);
         if let Some(node) = node.filter(|node| !node.settings.is_empty()) {
             let mut published = node.settings.clone();
-            published.retain(|name, _| is_shared_setting(name) || name == TIME_ZONE_KEY);
+            published.retain(|name, _| is_shareable_setting(name) || name == TIME_ZONE_KEY);
             self.replace(published);
         }
     }

@@ -1,6 +1,8 @@
 //! Compares a server's global settings with the cluster's.
 
-use quorate_mysqld::{SharedSettings, TIME_ZONE_KEY, is_replica_override, with_replica_overrides};
+use quorate_mysqld::{
+    SharedSettings, TIME_ZONE_KEY, is_replica_override, is_shared_setting, with_replica_overrides,
+};
 
 /// The differences between a server's settings and the cluster's.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -24,7 +26,9 @@ impl SettingsDiff {
             // The first primary determines the cluster's time zone and the settings that replicas
             // override.
             let is_initial = name == TIME_ZONE_KEY || is_replica_override(name);
-            last_seen.get(name) != Some(&*value) || is_initial && !cluster.contains_key(name)
+            let is_shared = is_shared_setting(name) || cluster.contains_key(name) || is_initial;
+            is_shared && last_seen.get(name) != Some(&*value)
+                || is_initial && !cluster.contains_key(name)
         });
         let mut missing = differing(cluster, local);
         missing.retain(|name, _| !changed.contains_key(name));
@@ -46,7 +50,7 @@ impl SettingsDiff {
         local: &SharedSettings,
     ) -> Self {
         let mut changed = differing(local, last_seen);
-        changed.retain(|name, _| !cluster.contains_key(name));
+        changed.retain(|name, _| is_shared_setting(name) && !cluster.contains_key(name));
         let missing = differing(&with_replica_overrides(cluster), local);
         Self { missing, changed }
     }
@@ -66,6 +70,15 @@ mod tests {
     fn settings<const N: usize>(all: [(&str, &str); N]) -> SharedSettings {
         all.map(|(name, value)| (name.to_owned(), value.to_owned()))
             .into()
+    }
+
+    #[test]
+    fn tuning_variable_follows_the_primary_only_once_the_cluster_has_it() {
+        let [off, on] = ["OFF", "ON"].map(|value| settings([("general_log", value)]));
+        let (none, unchanged) = (SharedSettings::new(), SettingsDiff::default());
+        assert_eq!(SettingsDiff::on_primary(&none, &off, &on), unchanged);
+        assert_eq!(SettingsDiff::on_replica(&none, &off, &on), unchanged);
+        assert_eq!(SettingsDiff::on_primary(&off, &off, &on).changed, on);
     }
 
     #[test]

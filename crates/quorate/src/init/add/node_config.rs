@@ -31,9 +31,12 @@ pub(super) fn render(
     }
     for (mut key, item) in entries(&mut file, "listen") {
         update_comment_addresses(key.leaf_decor_mut(), template, machine);
+        // `init --from` writes the address of an old server's machine there, even if the peers use its name.
+        let is_machine_specific =
+            key.get() == "read_write" && template.config.mysqld.initial_time_zone.is_some();
         if let Some(address) = item
             .as_str()
-            .and_then(|text| adapt_listen_address(text, template, machine))
+            .and_then(|text| adapt_listen_address(text, is_machine_specific, template, machine))
         {
             set_string(item, &address);
         }
@@ -103,7 +106,7 @@ fn update_comment_addresses(
     let parts: Vec<String> = comment
         .split('"')
         .map(|part| {
-            adapt_listen_address(part, template, machine).unwrap_or_else(|| part.to_owned())
+            adapt_listen_address(part, false, template, machine).unwrap_or_else(|| part.to_owned())
         })
         .collect();
     decor.set_prefix(parts.join("\""));
@@ -124,6 +127,7 @@ fn replace_header(text: &str, machine: &NodeIdHostAndRole) -> String {
 /// change, or is not an address.
 fn adapt_listen_address(
     text: &str,
+    is_machine_specific: bool,
     template: &NodeConfigDirectory,
     machine: &NodeIdHostAndRole,
 ) -> Option<String> {
@@ -132,7 +136,8 @@ fn adapt_listen_address(
     let is_wildcard = listen_host
         .parse()
         .is_ok_and(|address: IpAddr| address.is_unspecified());
-    let is_template_host = Some(listen_host) == normalized_host(&template.config.advertised.grpc);
+    let is_template_host = is_machine_specific && !is_wildcard && !endpoint.is_local()
+        || Some(listen_host) == normalized_host(&template.config.advertised.grpc);
     let new_host = match &machine.host {
         NodeHost::Address(IpAddr::V6(_)) if is_wildcard => "[::]".to_owned(),
         NodeHost::Name(_) if is_template_host => "0.0.0.0".to_owned(),

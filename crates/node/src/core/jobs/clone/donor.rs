@@ -3,10 +3,9 @@
 //! The copy's own `gtid_executed` may be incomplete: a statement that changed nothing records its
 //! GTID only in the donor's binlog, which is not copied.
 
-use quorate_mysql_wire::ConnectOptions;
 use quorate_mysqld::{AdminSession, CLONE_USER};
-use quorate_net::{Endpoint, Net};
-use quorate_types::{GtidSet, Secret};
+use quorate_net::Net;
+use quorate_types::{GtidSet, Secret, SourceLogin};
 
 use crate::core::jobs::{CloneError, JobError};
 
@@ -28,13 +27,12 @@ impl DonorReplicationState {
         port: u16,
         password: &Secret,
     ) -> Result<Self, JobError> {
-        let options = ConnectOptions {
+        let login = SourceLogin {
             user: CLONE_USER.to_owned(),
             password: password.clone(),
-            ..ConnectOptions::default()
+            ..SourceLogin::default()
         };
-        let endpoint = Endpoint::Tcp(format!("127.0.0.1:{port}"));
-        let mut session = AdminSession::open(net, &endpoint, &options).await?;
+        let mut session = AdminSession::connect_to_tunnel(net, port, &login).await?;
         let executed = session.gtid_executed().await?;
         let logs_applied = session.logs_replica_updates().await?;
         let is_replica = session.is_read_only().await?;

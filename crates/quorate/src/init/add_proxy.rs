@@ -26,10 +26,12 @@ admit_without_migration = true
 
 [listen]
 # Accounts are matched by this machine's address, so do not let other machines connect.
-read_write = ["127.0.0.1:7010", "/run/quorate-proxy/read-write.sock"]
+"#;
+const DEFAULT_PORTS: &str = r#"read_write = ["127.0.0.1:7010", "/run/quorate-proxy/read-write.sock"]
 read_only = ["127.0.0.1:7011", "/run/quorate-proxy/read-only.sock"]
 read_write_split = ["127.0.0.1:7018", "/run/quorate-proxy/split.sock"]
-# /live, /ready and /metrics
+"#;
+const CONFIG_END: &str = r#"# /live, /ready and /metrics
 http = "127.0.0.1:7017"
 
 [nodes]
@@ -60,7 +62,7 @@ struct ProxyFilesReport {
     instructions: String,
 }
 
-fn parse_name(name: &str) -> anyhow::Result<String> {
+pub(super) fn parse_name(name: &str) -> anyhow::Result<String> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
     ensure!(
         name.chars().all(is_allowed) && !["", "ca"].contains(&name),
@@ -89,9 +91,34 @@ pub(crate) fn run(args: &AddProxyArgs) -> anyhow::Result<()> {
         } else {
             "cluster"
         }));
+    let spec = ProxySpec {
+        name: &args.name,
+        nodes: &args.nodes,
+        ..ProxySpec::default()
+    };
+    let dir = generate(out, &spec)?;
+    let instructions = instructions(&shell_quote(&local_path_arg(&dir)), &args.name);
+    args.output
+        .print(&ProxyFilesReport { dir, instructions }, |report| {
+            report.instructions.clone()
+        })
+}
+
+#[derive(Default)]
+pub(super) struct ProxySpec<'a> {
+    pub(super) name: &'a str,
+    /// The nodes' ports for proxies. If there are none, they are enabled in the generated files.
+    pub(super) nodes: &'a [(Option<u64>, Endpoint)],
+    /// The hosts through which to reach some of the generated nodes, instead of those in their files.
+    pub(super) hosts: BTreeMap<u64, String>,
+    /// The addresses of the only port, which is the read-write port. If there are none, it has the usual three ports.
+    pub(super) read_write: Vec<String>,
+}
+
+/// Writes a proxy's directory into the cluster directory `out`, and returns its path.
+pub(super) fn generate(out: &Path, args: &ProxySpec<'_>) -> anyhow::Result<PathBuf> {
     let cluster_ca = read(&out.join("ca.pem")).context("--out is not a cluster's directory")?;
-    let name = format!("proxy-{}", args.name);
-    let dir = out.join(&name);
+    let dir = out.join(format!("proxy-{}", args.name));
     ensure!(
         !dir.exists(),
         "{} already exists; use it, or choose another name",
@@ -112,11 +139,11 @@ pub(crate) fn run(args: &AddProxyArgs) -> anyhow::Result<()> {
         write_files(&ca_dir, &CertificateAuthority::generate()?.1)?;
     }
     let mut files = CertificateAuthority::load(&ca_dir)?
-        .issue_proxy(&args.name)?
+        .issue_proxy(args.name)?
         .to_vec();
     let proxy_ca = read(&ca_dir.join("ca.pem"))?;
     let mut nodes: BTreeMap<u64, _> = (1..)
-        .zip(&args.nodes)
+        .zip(args.nodes)
         .map(|(at, (id, address))| (id.unwrap_or(at), address.to_string()))
         .collect();
     ensure!(
@@ -126,14 +153,11 @@ pub(crate) fn run(args: &AddProxyArgs) -> anyhow::Result<()> {
     for (id, node) in &generated {
         let port = enable_port(node, &proxy_ca)
             .with_context(|| format!("failed to update {}", node.dir.display()))?;
-        nodes.insert(*id, format!("{}:{port}", node.host()));
+        let host = args.hosts.get(id).cloned();
+        let host = host.unwrap_or_else(|| node.host().to_string());
+        nodes.insert(*id, format!("{host}:{port}"));
     }
-    let mut config = CONFIG_START.to_owned();
-    config.extend(
-        nodes
-            .into_iter()
-            .map(|(id, address)| format!("{id} = {}\n", toml::Value::from(address))),
-    );
+    let config = render_config(&args.read_write, nodes);
     files.extend(
         [
             ("proxy.toml", config),
@@ -144,11 +168,20 @@ pub(crate) fn run(args: &AddProxyArgs) -> anyhow::Result<()> {
     );
     create_private_dir(&dir)?;
     write_files(&dir, &files)?;
-    let instructions = instructions(&shell_quote(&local_path_arg(&dir)), &name);
-    args.output
-        .print(&ProxyFilesReport { dir, instructions }, |report| {
-            report.instructions.clone()
-        })
+    Ok(dir)
+}
+
+fn render_config(read_write: &[String], nodes: BTreeMap<u64, String>) -> String {
+    let ports = match read_write.is_empty() {
+        true => DEFAULT_PORTS.to_owned(),
+        false => format!("read_write = {}\n", toml::Value::from(read_write.to_vec())),
+    };
+    let nodes = nodes.into_iter();
+    let nodes = nodes.map(|(id, address)| format!("{id} = {}\n", toml::Value::from(address)));
+    format!(
+        "{CONFIG_START}{ports}{CONFIG_END}{}",
+        String::from_iter(nodes)
+    )
 }
 
 /// Adds the port and its CA to a node's generated files, and returns the port.
@@ -183,7 +216,6 @@ fn instructions(dir: &str, name: &str) -> String {
          proxy_ca = \"{CA_FILE}\" to [tls]. Then run `quorate restart`. If they have another {CA_FILE},\n\
          append this one, so that the existing proxies keep working.\n\n\
          Copy the directory to the application's machine. There, with the package installed:\n\n  \
-         sudo install -D -o mysql -g mysql -m 600 -t /etc/quorate/proxy {name}/* && rm -r {name}\n  \
-         sudo systemctl enable --now quorate-proxy\n"
+         sudo quorate install proxy-{name}\n"
     )
 }

@@ -1,0 +1,153 @@
+//! The report of `quorate init --from`, and the commands that move the server's data into the cluster.
+
+use std::fmt::Write;
+use std::path::Path;
+
+use quorate_client::files::hosts::NodeIdHostAndRole;
+use quorate_client::output::shell::shell_quote;
+use quorate_mysqld::Severity;
+
+use super::SourceServer;
+
+pub(in crate::init) const ACCOUNTS_FILE: &str = "accounts.sql";
+pub(in crate::init) const FOLLOWER_FILE: &str = "follower.toml";
+/// The name of the proxy for the applications on the server's machine.
+pub(in crate::init) const LOCAL_PROXY: &str = "local";
+const DATADIR: &str = "/var/lib/quorate/mysql";
+
+/// Renders what was carried over, and what needs attention.
+pub(in crate::init) fn render_report(source: &SourceServer) -> String {
+    let (server, options) = (&source.server, &source.options);
+    let mut text = format!(
+        "\nInspected MySQL {} on {}, and carried {} options over to mysqld.extra.\n",
+        server.version,
+        server.variable("hostname"),
+        options.extra.len()
+    );
+    if let Some(zone) = &source.system_zone {
+        let _ = writeln!(
+            text,
+            "Its system time zone is {zone}, which all nodes will use."
+        );
+    }
+    text.push_str("\nChanged or dropped options:\n\n");
+    for option in &options.changed {
+        let _ = writeln!(text, "- {}: {}", option.name, option.reason);
+    }
+    text.push_str(
+        "\nThe server reports only options that are also variables, with their current values. Check my.cnf for others, such\n\
+         as performance-schema-instrument, log-isam or skip-character-set-client-handshake, and for edits since its start.\n",
+    );
+    if !source.problems.is_empty() {
+        text.push_str("\nBefore you move the data:\n\n");
+    }
+    for finding in &source.problems {
+        let label = match finding.severity {
+            Severity::Blocking => "error",
+            Severity::Warning => "warning",
+            Severity::Info => "note",
+        };
+        let _ = writeln!(
+            text,
+            "- {label}: {}\n  Remedy: {}",
+            finding.problem, finding.advice
+        );
+    }
+    text.replace(|c: char| c.is_control() && c != '\n', " ")
+}
+
+/// Renders the steps from the server to a cluster whose other nodes are waiting. `dir` is the quoted cluster directory.
+pub(in crate::init) fn render_steps(
+    source: &SourceServer,
+    file: &Path,
+    first: &NodeIdHostAndRole,
+    dir: &str,
+) -> String {
+    let mut text = String::new();
+    if !source.account_sql.is_empty() {
+        let _ = write!(
+            text,
+            "\nReview the proposed accounts, and create them on the old server:\n\n  \
+             mysql -u root -p < {dir}/{ACCOUNTS_FILE}\n"
+        );
+    }
+    append_move(&mut text, source, first);
+    append_live_migration(&mut text, source, (file, dir), first);
+    let _ = write!(
+        text,
+        "\nOnce the old server has stopped, the applications on its machine keep {} through a proxy.\n\
+         Copy {dir}/proxy-{LOCAL_PROXY} there, and run:\n\n  sudo quorate install proxy-{LOCAL_PROXY}\n",
+        source.local_addresses().join(" and ")
+    );
+    if let Some(port) = source.remote_port() {
+        let _ = writeln!(
+            text,
+            "\nApplications on other machines use port {port} of any node."
+        );
+    }
+    text
+}
+
+fn append_move(text: &mut String, source: &SourceServer, first: &NodeIdHostAndRole) {
+    let (host, name) = (&first.host, first.dir_name());
+    let is_on_first = source.addresses.source_node == Some(first.id);
+    let copy = |from: &str, to: &str| match is_on_first {
+        true => format!("sudo cp -aT {} {to}", shell_quote(from)),
+        false => format!(
+            "sudo rsync -a {} root@{}:{to}",
+            shell_quote(from),
+            host.bracketed()
+        ),
+    };
+    // This fails if an earlier copy exists, whose stale files would damage the new one.
+    let create = match is_on_first {
+        true => format!("sudo mkdir {DATADIR}"),
+        false => format!("sudo ssh root@{host} mkdir {DATADIR}"),
+    };
+    let _ = write!(
+        text,
+        "\nEither move the data directory, with downtime. On the old server's machine:\n\n  \
+         sudo systemctl disable --now mysql\n  {create} && {}\n",
+        copy(source.server.variable("datadir"), DATADIR)
+    );
+    if let Some((from, to)) = source.keyring() {
+        let _ = writeln!(text, "  {}", copy(from, to));
+    }
+    if !is_on_first {
+        let _ = write!(text, "\nThen on {host}:\n\n");
+    }
+    let _ = writeln!(
+        text,
+        "  sudo chown -R mysql:mysql /var/lib/quorate\n  sudo quorate install {name} --bootstrap"
+    );
+}
+
+fn append_live_migration(
+    text: &mut String,
+    source: &SourceServer,
+    (file, dir): (&Path, &str),
+    first: &NodeIdHostAndRole,
+) {
+    text.push_str("\nOr migrate without downtime.");
+    if source.server.variable("gtid_mode") != "ON" {
+        text.push_str(" That needs gtid_mode=ON on the old server.");
+    }
+    if let (Some(node), Some(port)) = (source.addresses.source_node, source.remote_port()) {
+        let _ = write!(
+            text,
+            "\nUntil the old server has stopped, change port {port} to 7010 in node-{node}/node.toml."
+        );
+    }
+    let (host, name) = (&first.host, first.dir_name());
+    let file = shell_quote(&file.display().to_string());
+    let _ = write!(
+        text,
+        "\nThe address in {file} must be one that every node can reach. Copy that file to {host} as old.toml, and run there:\n\n  \
+         sudo quorate install {name} --no-start\n  \
+         sudo install -o mysql -g mysql -m 600 old.toml /etc/quorate/\n  \
+         sudo -u mysql quorate follow copy --source /etc/quorate/old.toml --config /etc/quorate/node.toml\n  \
+         sudo quorate install {name} --bootstrap\n\n\
+         When all nodes are healthy, move the writes from this machine:\n\n  \
+         quorate follow switch --source {file} --follower {dir}/{FOLLOWER_FILE}\n"
+    );
+}
