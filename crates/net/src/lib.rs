@@ -19,6 +19,7 @@ mod certificate;
 mod endpoint;
 mod io;
 mod ip_network;
+mod own_name;
 mod peer_addresses;
 mod pending;
 mod pending_slot;
@@ -101,6 +102,16 @@ pub trait Net: Clone + Send + Sync + 'static {
         _to: &Endpoint,
     ) -> impl Future<Output = std::io::Result<BoxIo>> + Send {
         std::future::ready(Err(std::io::ErrorKind::Unsupported.into()))
+    }
+
+    /// Returns `to`, unless its host name resolves to loopback while one of `others` is on another machine. The result then
+    /// has the address from which this machine reaches that one. The caller must apply a timeout.
+    fn as_seen_by(
+        &self,
+        to: &Endpoint,
+        _others: &[Endpoint],
+    ) -> impl Future<Output = std::io::Result<Endpoint>> + Send {
+        std::future::ready(Ok(to.clone()))
     }
 
     /// Returns the addresses of the machine's network interfaces, primary addresses first.

@@ -66,6 +66,10 @@ impl Net for TokioNet {
         Ok(BoxIo::new(TcpIo::new(stream)?))
     }
 
+    async fn as_seen_by(&self, to: &Endpoint, others: &[Endpoint]) -> Result<Endpoint> {
+        crate::own_name::as_seen_by(&PEER_ADDRESSES, to, others).await
+    }
+
     fn interface_addresses(&self) -> Vec<IpAddr> {
         interface_addresses()
     }

@@ -38,6 +38,13 @@ pub trait StreamConnector: Send + Sync + 'static {
         to: &'a Endpoint,
     ) -> BoxFuture<'a, std::io::Result<BoxIo>>;
 
+    /// Translates an address as [`Net::as_seen_by`] does.
+    fn address_seen_by<'a>(
+        &'a self,
+        to: &'a Endpoint,
+        others: &'a [Endpoint],
+    ) -> BoxFuture<'a, std::io::Result<Endpoint>>;
+
     /// Returns the addresses of the machine's network interfaces.
     fn own_addresses(&self) -> Vec<IpAddr>;
 
@@ -63,6 +70,14 @@ impl<N: Net> StreamConnector for N {
         to: &'a Endpoint,
     ) -> BoxFuture<'a, std::io::Result<BoxIo>> {
         self.connect_from(source, to).boxed()
+    }
+
+    fn address_seen_by<'a>(
+        &'a self,
+        to: &'a Endpoint,
+        others: &'a [Endpoint],
+    ) -> BoxFuture<'a, std::io::Result<Endpoint>> {
+        self.as_seen_by(to, others).boxed()
     }
 
     fn own_addresses(&self) -> Vec<IpAddr> {

@@ -15,6 +15,7 @@ License: MIT OR Apache-2.0
 Requires(pre): shadow-utils
 Recommends: logrotate
 Recommends: polkit
+Recommends: tzdata
 Suggests: mysql-server
 Suggests: rclone
 Provides: user(mysql)

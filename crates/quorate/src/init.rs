@@ -255,15 +255,9 @@ fn generate_proxies(out: &Path, plan: &ClusterPlan<'_>) -> anyhow::Result<()> {
         name,
         ..ProxySpec::default()
     });
-    // On a node's machine, that node's name can resolve to a loopback address, which the proposed accounts do not match.
     let local = plan.source.map(|(source, _)| ProxySpec {
         name: LOCAL_PROXY,
         nodes: &[],
-        hosts: plan
-            .machines
-            .iter()
-            .map(|it| (it.id, source.addresses.host_of(it)))
-            .collect(),
         read_write: source.local_addresses(),
     });
     let mut specs = for_application.chain(local);

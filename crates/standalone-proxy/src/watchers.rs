@@ -33,6 +33,8 @@ pub(crate) enum WatchError {
     Connect(#[from] tonic::transport::Error),
     #[error("{}", std::error::Error::source(.0).map_or_else(|| .0.message().to_owned(), root_cause))]
     Stream(#[from] tonic::Status),
+    #[error("{0}")]
+    Lookup(#[from] std::io::Error),
     #[error("no response")]
     Silent(#[from] tokio::time::error::Elapsed),
     #[error("the node has closed the connection")]
@@ -199,12 +201,32 @@ pub(crate) async fn fetch_view(
     }
 }
 
+/// Avoids loopback for a node on this machine. Accounts match the proxy's address, so all nodes must see the same one.
+async fn network_address(
+    cluster: &RemoteCluster,
+    address: &Endpoint,
+) -> Result<Endpoint, WatchError> {
+    let members: Vec<_> = cluster
+        .members
+        .borrow()
+        .values()
+        .flatten()
+        .cloned()
+        .collect();
+    Ok(timeout(
+        SILENCE_TIMEOUT,
+        cluster.net.address_seen_by(address, &members),
+    )
+    .await??)
+}
+
 /// Connects to a node, and applies its updates until that fails.
 async fn receive(
     cluster: &Arc<RemoteCluster>,
     node: NodeId,
     address: &Endpoint,
 ) -> Result<std::convert::Infallible, WatchError> {
+    let address = &network_address(cluster, address).await?;
     let replies = watch::Sender::<ProxyHoldReply>::default();
     let (client, mut updates) = timeout(
         SILENCE_TIMEOUT,

@@ -81,6 +81,8 @@ async fn adopted_wordpress_keeps_exact_rows_through_daily_work() {
          >/dev/null 2>&1 &",
     );
     Box::pin(do_daily_work(&mut operator)).await;
+    // The account must also work when the proxy's own machine has the primary.
+    operator.make_node_1_primary().await;
     operator.wait_until(DB1, "touch stop; ls stopped").await;
 
     assert_eq!(on_db1(&operator, &behaviour), before);

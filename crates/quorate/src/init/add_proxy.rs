@@ -109,8 +109,6 @@ pub(super) struct ProxySpec<'a> {
     pub(super) name: &'a str,
     /// The nodes' ports for proxies. If there are none, they are enabled in the generated files.
     pub(super) nodes: &'a [(Option<u64>, Endpoint)],
-    /// The hosts through which to reach some of the generated nodes, instead of those in their files.
-    pub(super) hosts: BTreeMap<u64, String>,
     /// The addresses of the only port, which is the read-write port. If there are none, it has the usual three ports.
     pub(super) read_write: Vec<String>,
 }
@@ -153,9 +151,7 @@ pub(super) fn generate(out: &Path, args: &ProxySpec<'_>) -> anyhow::Result<PathB
     for (id, node) in &generated {
         let port = enable_port(node, &proxy_ca)
             .with_context(|| format!("failed to update {}", node.dir.display()))?;
-        let host = args.hosts.get(id).cloned();
-        let host = host.unwrap_or_else(|| node.host().to_string());
-        nodes.insert(*id, format!("{host}:{port}"));
+        nodes.insert(*id, format!("{}:{port}", node.host()));
     }
     let config = render_config(&args.read_write, nodes);
     files.extend(
