@@ -395,6 +395,11 @@ pub trait BinlogFiles: Send + Sync + 'static {
     /// Rewrites the index to list only `file`, and then deletes all other binlog files.
     fn keep_only(&self, file: &str) -> io::Result<()>;
 
+    /// Writes the cached part of `file` to the disk, while mysqld may be appending to it.
+    fn write_back(&self, _file: &str) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Syncs InnoDB's redo log and `file`, so that a power loss no longer changes the result of crash recovery.
     fn sync_with_redo_log(&self, _file: &str) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())

@@ -388,6 +388,11 @@ impl BinlogFiles for LocalBinlogs {
         self.retain(&[file.to_owned()])
     }
 
+    fn write_back(&self, file: &str) -> io::Result<()> {
+        // Linux reports a failed write to each open descriptor, so this does not hide one from mysqld.
+        self.open(file)?.sync_data()
+    }
+
     fn sync_with_redo_log(&self, file: &str) -> io::Result<()> {
         let redo_log = self.datadir.join(REDO_LOG_DIRECTORY);
         for entry in std::fs::read_dir(&redo_log)? {

@@ -5,6 +5,7 @@
 
 mod accepted_errant;
 mod binlog_space;
+mod binlog_sync;
 mod closed_binlogs;
 mod disk;
 mod disk_space;
@@ -36,6 +37,7 @@ pub(crate) fn start<N: Net, H: Host>(
         checks.spawn(disk::DiskProbe::new(path));
         checks.spawn(disk_space::DiskSpaceCheck::default());
         checks.spawn(binlog_space::BinlogSpaceCheck::default());
+        checks.spawn(binlog_sync::BinlogSync::default());
     }
     checks.spawn(service_health::ServiceHealthCheck::default());
     let limiter = server.client_sessions.limiter.clone();
