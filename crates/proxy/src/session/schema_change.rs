@@ -10,10 +10,12 @@ mod checks;
 mod delegated;
 mod exchange;
 mod info;
+mod optimize;
 mod quick;
 mod session_copy;
 
-use quorate_sql::split_statements;
+use quorate_sql::{quote_name, split_statements};
+use quorate_types::SchemaChangeSpec;
 
 use super::error::{CloseReason, Interrupt, MigrationError};
 use super::pre_steps::restore_lock_timeout;
@@ -33,6 +35,7 @@ use change::PendingSchemaChange;
 use checks::{is_table_shared, may_split, resolve_alteration};
 use exchange::prepare_exchange;
 use info::{mark_online, mark_plain};
+use optimize::MaintenanceResult;
 
 /// Errors with which the server rejects `ALGORITHM=INSTANT`: the change does not support it, or the
 /// table has reached a limit on row size, row versions or columns. If such a limit also applies to a
@@ -52,6 +55,8 @@ enum AlterOutcome {
     Plain(String),
     /// The payload of the OK or error packet for the client.
     Response(Vec<u8>),
+    /// The payloads of a result set for the client, and that of its last packet.
+    ResultSet(Vec<Vec<u8>>, Vec<u8>),
 }
 
 impl AlterOutcome {
@@ -67,15 +72,17 @@ pub(super) struct SchemaChanges<'a> {
     /// A change that was requested before the server was lost, and whose result the client is still
     /// waiting for.
     pending: Option<Box<PendingSchemaChange>>,
+    /// The results for the tables that an `OPTIMIZE TABLE` has finished so far.
+    optimized: Vec<MaintenanceResult>,
 }
 
 impl<'a> SchemaChanges<'a> {
     pub(super) fn new(proxy: &'a Proxy, account: &'a ClientAccount) -> Self {
-        let pending = None;
         Self {
             proxy,
             account,
-            pending,
+            pending: None,
+            optimized: Vec::new(),
         }
     }
 
@@ -95,7 +102,7 @@ impl<'a> SchemaChanges<'a> {
         AlterAuthorization::is_requested_in(&self.account.login).then_some(&**issuer)
     }
 
-    /// Executes a command that contains `ALTER TABLE` or `CREATE INDEX`, either as an online schema
+    /// Executes a command that contains `ALTER TABLE`, `CREATE INDEX` or `OPTIMIZE TABLE`, either as an online schema
     /// change or directly on the server. `translated` is the packet for the current server.
     pub(super) async fn execute(
         &mut self,
@@ -107,7 +114,8 @@ impl<'a> SchemaChanges<'a> {
         let is_query = payload.first() == Some(&COM_QUERY);
         let is_text_valid =
             is_query || statement_id(payload).is_some_and(|id| state.has_same_meaning(id));
-        let text = state.sql_text(payload).filter(|_| is_text_valid);
+        let text = state.sql_text(payload);
+        let text = text.filter(|_| is_text_valid || self.is_pending());
         let text = text.unwrap_or_default().to_vec();
         let mut parts = split_statements(&text, state.dialect());
         // The server rejects an empty statement between two others as a syntax error, so such a
@@ -115,14 +123,16 @@ impl<'a> SchemaChanges<'a> {
         if !text.starts_with(&parts.join(&b';')) {
             parts.clear();
         }
-        let outcome = match (self.pending.take(), parts.as_slice()) {
-            (Some(change), _) => self.finish_change(relay, change, translated).await?,
-            (None, [one]) => self.alter_one(relay, one, translated).await?,
-            (None, [_, ..]) if is_query => match may_split(relay, &parts).await? {
+        let outcome = match parts.as_slice() {
+            _ if parts.len() == 1 || self.is_pending() => {
+                let statement = parts.first().copied().unwrap_or_default();
+                self.alter_one(relay, statement, translated).await?
+            }
+            [_, ..] if is_query => match may_split(relay, &parts).await? {
                 true => return self.execute_each(relay, &parts).await,
                 false => AlterOutcome::PassThrough,
             },
-            (None, _) => AlterOutcome::PassThrough,
+            _ => AlterOutcome::PassThrough,
         };
         match outcome {
             AlterOutcome::PassThrough => relay.server.write(translated).await?,
@@ -135,6 +145,11 @@ impl<'a> SchemaChanges<'a> {
             }
             AlterOutcome::Response(response) => {
                 relay.send_to_client(&packet(1, &response)).await?;
+                relay.state_mut().commits.mark_missed_commit();
+            }
+            AlterOutcome::ResultSet(payloads, last) => {
+                let payloads = [payloads, vec![last]].concat();
+                send_all(relay, &payloads, &mut 1).await?;
                 relay.state_mut().commits.mark_missed_commit();
             }
         }
@@ -162,6 +177,10 @@ impl<'a> SchemaChanges<'a> {
                     response.map(|response| mark_plain(response, &reason))
                 }
                 Ok(AlterOutcome::Response(response)) => Ok(response),
+                Ok(AlterOutcome::ResultSet(payloads, last)) => {
+                    let sent = send_all(relay, &payloads, &mut sequence).await;
+                    sent.map(|()| last)
+                }
                 Err(interrupt) => Err(interrupt),
             };
             let mut last_packet = match last_packet {
@@ -196,6 +215,12 @@ impl<'a> SchemaChanges<'a> {
         command: &[u8],
     ) -> Result<AlterOutcome, Interrupt> {
         let escapes = relay.state().status.backslash_escapes();
+        if let Some(tables) = AlterStatement::parse_optimize(text, escapes) {
+            return Box::pin(self.optimize(relay, &tables)).await;
+        }
+        if let Some(change) = self.pending.take() {
+            return self.finish_change(relay, change, Some(command)).await;
+        }
         let Some(statement) = AlterStatement::parse(text, escapes) else {
             return Ok(AlterOutcome::PassThrough);
         };
@@ -225,9 +250,7 @@ impl<'a> SchemaChanges<'a> {
                 "the session's character set or settings are not supported",
             ));
         };
-        let name = [&alteration.schema, &alteration.table]
-            .map(|name| format!("`{}`", name.replace('`', "``")));
-        let name = name.join(".");
+        let name = quoted_name(&alteration);
         let mut change = Box::new(PendingSchemaChange::new(self.table_changes(), alteration));
         // Most tables are small. Check that first, so that their statements are not delayed.
         let size_check = change.check_size(self.table_changes()).await;
@@ -251,15 +274,8 @@ impl<'a> SchemaChanges<'a> {
             if let Some(outcome) = try_statement(relay, &commit, &MISSING_TABLE_ERRORS).await? {
                 return Ok(outcome);
             }
-            match change.wait(self.table_changes(), relay).await? {
-                OnlineAlterStepResult::NextStep => {}
-                OnlineAlterStepResult::Failed(error) => {
-                    return Ok(AlterOutcome::Response(error.to_payload()));
-                }
-                OnlineAlterStepResult::PassThrough(reason) => {
-                    return Ok(AlterOutcome::Plain(reason));
-                }
-                _ => return Ok(AlterOutcome::PassThrough),
+            if let Some(outcome) = self.wait_for_turn(relay, &mut change).await? {
+                return Ok(outcome);
             }
         }
         // The server checks the privileges and the table definition before it rejects
@@ -268,16 +284,32 @@ impl<'a> SchemaChanges<'a> {
         if let Some(outcome) = try_statement(relay, &instant, &NOT_INSTANT_ERRORS).await? {
             return Ok(outcome);
         }
-        self.start_change(relay, change, text, command).await
+        self.start_change(relay, change, text, Some(command)).await
     }
 
-    /// Runs a change for which the server has checked the session's privileges.
+    /// Waits until an earlier change has finished. Returns `None` if this one can proceed.
+    async fn wait_for_turn(
+        &self,
+        relay: &mut SessionRelay<'_>,
+        change: &mut PendingSchemaChange,
+    ) -> Result<Option<AlterOutcome>, Interrupt> {
+        Ok(Some(
+            match change.wait(self.table_changes(), relay).await? {
+                OnlineAlterStepResult::NextStep => return Ok(None),
+                OnlineAlterStepResult::Failed(error) => AlterOutcome::Response(error.to_payload()),
+                OnlineAlterStepResult::PassThrough(reason) => AlterOutcome::Plain(reason),
+                _ => AlterOutcome::PassThrough,
+            },
+        ))
+    }
+
+    /// Runs a change for which the server has checked the session's privileges. `OPTIMIZE TABLE` has no `command`.
     async fn start_change(
         &mut self,
         relay: &mut SessionRelay<'_>,
         mut change: Box<PendingSchemaChange>,
         text: &[u8],
-        command: &[u8],
+        command: Option<&[u8]>,
     ) -> Result<AlterOutcome, Interrupt> {
         if let Some(issuer) = self.ticket_issuer() {
             let ticket = issuer.authorize(&change.ticket, &change.alteration);
@@ -286,7 +318,9 @@ impl<'a> SchemaChanges<'a> {
             ));
         }
         if self.proxy.is_standalone() {
-            match delegated::authorize(relay, self.account, self.table_changes(), text).await? {
+            let changes = self.table_changes();
+            let allows_plain = command.is_none() || changes.allows_plain_alter();
+            match delegated::authorize(relay, self.account, changes, text, allows_plain).await? {
                 AlterAuthorization::Ticket(ticket) => change.ticket = ticket,
                 AlterAuthorization::Plain(reason) => return Ok(AlterOutcome::Plain(reason)),
                 AlterAuthorization::Final(response) => return Ok(AlterOutcome::Response(response)),
@@ -297,15 +331,18 @@ impl<'a> SchemaChanges<'a> {
     }
 
     /// Waits until the schema change has finished, and returns the response for the client. The
-    /// change becomes pending if the server is lost first.
+    /// change becomes pending if the server is lost first. Without a `command`, a quick change is left to the caller.
     async fn finish_change(
         &mut self,
         relay: &mut SessionRelay<'_>,
         mut change: Box<PendingSchemaChange>,
-        command: &[u8],
+        command: Option<&[u8]>,
     ) -> Result<AlterOutcome, Interrupt> {
         let mut result = change.wait(self.table_changes(), relay).await;
         if let Ok(OnlineAlterStepResult::Quick(estimate)) = result {
+            let Some(command) = command else {
+                return Ok(AlterOutcome::PassThrough);
+            };
             // The change is not pending meanwhile, because the plain statement may have committed on a lost server.
             if let Some(response) = quick::try_plain(relay, command, estimate).await? {
                 return Ok(AlterOutcome::Response(response));
@@ -352,6 +389,23 @@ impl<'a> SchemaChanges<'a> {
         // The outcome of the change replaces the advice to check an unanswered commit.
         CloseReason::WithError(reason.label(port), format!("{outcome} {cause}"))
     }
+}
+
+fn quoted_name(alteration: &SchemaChangeSpec) -> String {
+    let SchemaChangeSpec { schema, table, .. } = alteration;
+    format!("{}.{}", quote_name(schema), quote_name(table))
+}
+
+async fn send_all(
+    relay: &mut SessionRelay<'_>,
+    payloads: &[Vec<u8>],
+    sequence: &mut u8,
+) -> Result<(), Interrupt> {
+    for payload in payloads {
+        relay.send_to_client(&packet(*sequence, payload)).await?;
+        *sequence = sequence.wrapping_add(1);
+    }
+    Ok(())
 }
 
 /// Builds the payload for a part or a variant of the command in flight.

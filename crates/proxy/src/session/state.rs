@@ -141,6 +141,11 @@ impl SessionState {
         self.pins.lasting().or(variables)
     }
 
+    /// Returns whether the session is known to hold table locks or the global read lock.
+    pub(super) fn has_locked_tables(&self) -> bool {
+        self.pins.has_locked_tables()
+    }
+
     /// Returns whether a replica may execute the next command if it is a read.
     pub(super) fn may_read_from_replica(&self) -> bool {
         self.status.autocommits()

@@ -1,4 +1,4 @@
-//! Parses `ALTER TABLE` and `CREATE INDEX` into the target table and the requested change.
+//! Parses `ALTER TABLE`, `CREATE INDEX` and `OPTIMIZE TABLE` into the target table and the requested change.
 
 use quorate_sql::{StatementKind, contains_ignore_case, quote_name};
 
@@ -107,6 +107,37 @@ impl<'t> AlterStatement<'t> {
         })
     }
 
+    /// Parses an `OPTIMIZE TABLE` that is written to the binlog into one rebuild for each table. Their `sql` is the table's
+    /// name as the client has spelled it.
+    pub(crate) fn parse_optimize(text: &'t [u8], escapes: bool) -> Option<Vec<Self>> {
+        let sql = str::from_utf8(text).ok()?;
+        let mut tokens = SqlTokenizer::new(text, escapes);
+        let is_plain = tokens.clone().is_unambiguous() && !contains_ignore_case(text, b"/*!");
+        if !(is_plain
+            && tokens.next()?.is_word("optimize")
+            && tokens.next()?.is_any(&["table", "tables"]))
+        {
+            return None;
+        }
+        let mut tables = Vec::new();
+        loop {
+            let start = tokens.span().end;
+            let (schema, table) = read_table_name(&mut tokens)?;
+            tables.push(Self {
+                sql: sql.get(start..tokens.span().end)?,
+                schema,
+                table,
+                index: None,
+                rest: "FORCE",
+            });
+            match tokens.next() {
+                None => return Some(tables),
+                Some(SqlToken::Symbol(b',')) => {}
+                Some(_) => return None,
+            }
+        }
+    }
+
     /// Returns the change in the form that follows `ALTER TABLE name`.
     pub(crate) fn alter_clause(&self) -> String {
         let rest = self.rest.trim_ascii();
@@ -183,6 +214,27 @@ mod tests {
             parts.to_instant_sql("t"),
             "ALTER TABLE t ALGORITHM=INSTANT  PARTITION BY KEY ()"
         );
+    }
+
+    #[test]
+    fn lists_the_tables_of_a_logged_optimize() {
+        let tables = |text: &'static str| {
+            let tables = AlterStatement::parse_optimize(text.as_bytes(), true)?;
+            Some(Vec::from_iter(tables.iter().map(|table| table.sql.trim())))
+        };
+        assert_eq!(
+            tables("optimize tables a,s . `b,c` -- why").unwrap(),
+            ["a", "s . `b,c`"]
+        );
+        for text in [
+            "OPTIMIZE LOCAL TABLE t",
+            "OPTIMIZE NO_WRITE_TO_BINLOG TABLE t",
+            "OPTIMIZE /*!40000 LOCAL */ TABLE t",
+            "OPTIMIZE TABLE t,",
+            "OPTIMIZE TABLE t u",
+        ] {
+            assert_eq!(tables(text), None, "{text}");
+        }
     }
 
     #[test]

@@ -415,7 +415,7 @@ impl StatementInfo {
                 .flatten(),
             has_kill: kind == StatementKind::Kill,
             is_read_only: reads && !locks_or_writes,
-            alters_table: kind.alters_table(),
+            alters_table: kind.alters_table() || kind == StatementKind::Optimize,
             defines_routine: defines_routine(kind, text, dialect),
             xa_logging: XaLogging::of_statement(kind, second),
             binlog_bypass: BinlogBypass::of_statement(kind, text, dialect),

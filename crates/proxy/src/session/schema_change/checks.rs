@@ -14,7 +14,7 @@ use crate::sql::alter::{AlterStatement, can_run_separately};
 const TABLE_NOT_LOCKED: u16 = 1100;
 
 /// Returns whether this error of one of the proxy's own queries must end the client's statement.
-fn is_fatal(error: &[u8]) -> bool {
+pub(super) fn is_fatal(error: &[u8]) -> bool {
     let fatal_errors = [ServerError::INTERRUPTED, ServerError::LOCK_WAIT_TIMEOUT];
     error_code(error).is_some_and(|code| fatal_errors.contains(&code))
 }
@@ -106,6 +106,15 @@ pub(super) async fn is_table_shared(
         Err(error) => Ok(error_code(&error) != Some(TABLE_NOT_LOCKED)),
         Ok(_) => Ok(true),
     })
+}
+
+/// Returns whether `OPTIMIZE TABLE` certainly rebuilds a table wherever `ANALYZE TABLE` succeeds. The server may instead
+/// merge only the full-text indexes, refuse the write, or skip both statements for their GTID.
+pub(super) async fn optimize_rebuilds(relay: &mut SessionRelay<'_>) -> io::Result<bool> {
+    let sql = "SELECT CAST(CAST(@@SESSION.gtid_next AS BINARY) = _binary'AUTOMATIC' AND NOT (@@GLOBAL.innodb_optimize_fulltext_only \
+               OR @@GLOBAL.read_only OR @@SESSION.transaction_read_only) AS BINARY) LIMIT 1";
+    let has_locks = relay.state().has_locked_tables();
+    Ok(!has_locks && run_query(relay, sql).await? == Ok(vec![Some(b"1".to_vec())]))
 }
 
 /// Returns whether an online schema change has altered the table `name` since it was last rebuilt.

@@ -40,6 +40,7 @@ pub(super) async fn authorize(
     account: &ClientAccount,
     changes: &dyn OnlineSchemaChanges,
     text: &[u8],
+    allows_plain: bool,
 ) -> Result<AlterAuthorization, Interrupt> {
     let context =
         match StatementContext::read(&mut relay.server, changes.relevant_settings()).await? {
@@ -70,10 +71,7 @@ pub(super) async fn authorize(
         }
         Ok(Some(authorization)) => Ok(authorization),
         Ok(None) => Err(CloseReason::WithError("primary_changed", NODE_LOST.to_owned()).into()),
-        Err(error)
-            if changes.allows_plain_alter()
-                && !matches!(error, SessionCopyError::NodeUnavailable) =>
-        {
+        Err(error) if allows_plain && !matches!(error, SessionCopyError::NodeUnavailable) => {
             Ok(AlterAuthorization::Plain(error.to_string()))
         }
         Err(error) => {

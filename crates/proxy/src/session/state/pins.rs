@@ -63,6 +63,15 @@ impl SessionPins {
         }
     }
 
+    pub(super) fn has_locked_tables(&self) -> bool {
+        let mut held = self
+            .resources
+            .keys()
+            .map(|(kind, ..)| *kind)
+            .chain(self.until_reset);
+        held.any(|kind| kind == SessionPinReason::LockedTables)
+    }
+
     pub(super) fn is_pinned_until_reset(&self) -> bool {
         self.until_reset.is_some()
     }
