@@ -109,6 +109,12 @@ impl ClientCharset {
         }
     }
 
+    /// Returns whether the byte of a backslash or a backtick can be part of another character.
+    #[inline]
+    pub(crate) fn can_hide_ascii(self) -> bool {
+        matches!(self, Self::Big5 | Self::Gbk | Self::ShiftJis)
+    }
+
     /// Returns the number of bytes at the start of `text` that must be skipped together: 2 for a
     /// character whose second byte could be mistaken for ASCII or for a first byte, and otherwise 1.
     #[inline]

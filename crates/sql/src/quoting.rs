@@ -63,6 +63,9 @@ pub(crate) fn quoted_len(text: &[u8], dialect: SqlDialect) -> Option<usize> {
     let has_escapes = dialect.has_escapes_in(quote);
     let mut at = 1;
     loop {
+        if !dialect.charset.can_hide_ascii() {
+            at += memchr::memchr2(quote, b'\\', text.get(at..)?)?;
+        }
         at += match *text.get(at)? {
             // Like the server, skip one byte even if it starts a multibyte character.
             b'\\' if has_escapes => 2,

@@ -34,6 +34,9 @@ pub(crate) const MESSAGE_BYTES_MAX: usize = 4 << 20;
 /// HTTP/2 flow control window. It bounds the unread bytes in flight, which any other message on the
 /// same connection has to wait for.
 const WINDOW_BYTES: u32 = 1 << 20;
+/// Maximum size of an HTTP/2 frame, each of which costs a write. The receiver reopens the window only after a complete
+/// frame, so several must fit into it.
+const FRAME_BYTES_MAX: u32 = WINDOW_BYTES / 8;
 
 /// Response timeout on the replication connection. It allows a full flow control window of entries
 /// to be transferred at 4 Mbit/s.
@@ -54,6 +57,7 @@ pub fn grpc_server() -> tonic::transport::Server {
     tonic::transport::Server::builder()
         .http2_keepalive_interval(Some(SERVER_PING_INTERVAL))
         .http2_keepalive_timeout(Some(SNAPSHOT_KEEPALIVE_TIMEOUT))
+        .max_frame_size(FRAME_BYTES_MAX)
         .initial_stream_window_size(WINDOW_BYTES)
         .initial_connection_window_size(WINDOW_BYTES)
 }
