@@ -1,11 +1,13 @@
 //! Finds out how much work an `ALTER TABLE` does, by running it on an empty copy of the table.
 
+use std::collections::BTreeMap;
+
 use quorate_mysqld::{AdminSession, AdminSessionError, TableName};
 use quorate_sql::{SqlToken, SqlTokenizer, quote, quote_name};
 use quorate_types::SchemaChangeSpec;
 
 use super::create_table::create_empty_copy;
-use super::estimate::InPlaceWork;
+use super::estimate::{InPlaceWork, KEY_BYTES_MAX};
 use super::foreign_keys::attach_to_missing_parents;
 use super::index_builds::IndexBuildDetector;
 use super::session_settings::run_with_client_settings;
@@ -75,12 +77,18 @@ impl AlterDryRun {
         let result = async {
             create_empty_copy(session, &table, &copy).await?;
             attach_to_missing_parents(session, &table, &copy).await?;
+            let old_keys = key_lengths(session).await?;
             let builds = IndexBuildDetector::start(session, SCRATCH_SCHEMA).await?;
             let allows_writes = alter_in_place(session, alteration, &copy).await?;
             let indexes = builds.finish(session, SCRATCH_SCHEMA).await?;
             let work = InPlaceWork {
                 built_indexes: indexes.built,
                 kept_indexes: indexes.kept,
+                entry_bytes: longest_new_entry(
+                    &old_keys,
+                    &key_lengths(session).await?,
+                    indexes.built,
+                ),
                 computes_values: has_virtual_columns(session).await?,
             };
             let is_innodb = indexes.built > 0 || indexes.kept > Some(0);
@@ -147,6 +155,42 @@ async fn alter_in_place(
     let sql = format!("ALTER TABLE {name} ALGORITHM=INPLACE, {change}");
     run_with_client_settings(session, alteration, (DRY_RUN_ACTION, &sql)).await?;
     Ok(false)
+}
+
+/// Returns the greatest length that each key of the empty copy can have, by its name.
+async fn key_lengths(
+    session: &mut AdminSession,
+) -> Result<BTreeMap<String, u64>, AdminSessionError> {
+    let schema = quote(SCRATCH_SCHEMA);
+    // A character has at most 4 bytes, a decimal 30, and any other number or time 8.
+    let sql = format!(
+        "SELECT s.INDEX_NAME, SUM(COALESCE(s.SUB_PART * 4, c.CHARACTER_OCTET_LENGTH, \
+         IF(c.DATA_TYPE IS NULL, {KEY_BYTES_MAX}, IF(c.DATA_TYPE = 'decimal', 30, 8)))) \
+         FROM information_schema.STATISTICS s LEFT JOIN information_schema.COLUMNS c \
+         ON c.TABLE_SCHEMA = {schema} AND c.COLUMN_NAME = s.COLUMN_NAME WHERE s.TABLE_SCHEMA = {schema} GROUP BY 1"
+    );
+    let parse = |row: &quorate_mysql_wire::Row| {
+        let [name, bytes] = row.texts();
+        Some((name, bytes.parse().unwrap_or(KEY_BYTES_MAX)))
+    };
+    session.collect_rows(DRY_RUN_ACTION, &sql, parse).await
+}
+
+/// Returns a limit for the entries of the `built` indexes. Unless they are just the new ones, any key may be among them.
+fn longest_new_entry(
+    old: &BTreeMap<String, u64>,
+    new: &BTreeMap<String, u64>,
+    built: usize,
+) -> u64 {
+    let added = new.iter().filter(|(name, _)| !old.contains_key(*name));
+    let longest = new.values().max();
+    let key = match added.clone().count() == built {
+        true => added.map(|(_, bytes)| bytes).max(),
+        false => longest,
+    };
+    // Without a primary key, InnoDB appends a unique key or a row id.
+    let parts = [key, new.get("PRIMARY").or(longest)];
+    parts.into_iter().flatten().sum()
 }
 
 /// Returns whether the empty copy has a virtual column or a functional index.

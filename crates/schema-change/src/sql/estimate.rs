@@ -11,7 +11,7 @@ const REBUILD_BYTES_PER_S: f64 = (25 << 20) as f64;
 const INDEX_ROWS_PER_S: f64 = 200_000.0;
 const INDEX_BYTES_PER_S: f64 = (25 << 20) as f64;
 /// InnoDB's limit on the length of a key.
-const KEY_BYTES_MAX: u64 = 3072;
+pub(super) const KEY_BYTES_MAX: u64 = 3072;
 /// The factor for a table whose expressions may have to be evaluated for each row.
 const EXPRESSION_FACTOR: f64 = 4.0;
 /// The time for creating and syncing the files of one index. Each partition has its own indexes.
@@ -23,6 +23,8 @@ pub struct InPlaceWork {
     pub(super) built_indexes: usize,
     /// `None` if it is unknown which indexes are built. `built_indexes` then counts all of them.
     pub(super) kept_indexes: Option<usize>,
+    /// The declared length of the longest entry in a built index, including the primary key.
+    pub(super) entry_bytes: u64,
     pub(super) computes_values: bool,
 }
 
@@ -35,7 +37,7 @@ impl InPlaceWork {
     /// Returns the duration for a table with this many rows, bytes and partitions.
     pub(super) fn duration(self, rows: u64, bytes: u64, partitions: u32) -> Duration {
         let indexes = self.built_indexes.div_ceil(partitions.max(1) as usize) as f64;
-        let key_bytes = bytes.min(rows.saturating_mul(KEY_BYTES_MAX)) as f64;
+        let key_bytes = bytes.min(rows.saturating_mul(self.entry_bytes)) as f64;
         // The bytes of a rebuilt table include those of its indexes.
         let rebuild_s = bytes as f64 / REBUILD_BYTES_PER_S;
         let add_indexes_s =
@@ -62,6 +64,7 @@ mod tests {
     const ONE_INDEX: InPlaceWork = InPlaceWork {
         built_indexes: 1,
         kept_indexes: Some(1),
+        entry_bytes: KEY_BYTES_MAX,
         computes_values: false,
     };
 
@@ -78,6 +81,11 @@ mod tests {
         assert!(is_quick(ONE_INDEX, 100_000, 24, 0));
         assert!(is_quick(ONE_INDEX, 1000, 100, 0));
         assert!(!is_quick(ONE_INDEX, 1_000_000, 24, 0));
+        let narrow = InPlaceWork {
+            entry_bytes: 16,
+            ..ONE_INDEX
+        };
+        assert!(is_quick(narrow, 100_000, 80, 0) && !is_quick(ONE_INDEX, 100_000, 80, 0));
         assert!(!is_quick(with_indexes(3, 1), 100_000, 24, 0));
         assert!(!is_quick(with_indexes(1, 0), 1000, 100, 0));
         assert!(is_quick(with_indexes(4, 4), 100_000, 24, 4));
