@@ -104,14 +104,14 @@ pub trait Net: Clone + Send + Sync + 'static {
         std::future::ready(Err(std::io::ErrorKind::Unsupported.into()))
     }
 
-    /// Returns `to`, unless its host name resolves to loopback while one of `others` is on another machine. The result then
-    /// has the address from which this machine reaches that one. The caller must apply a timeout.
+    /// If the host name of `to` resolves to loopback, returns its port at the address from which this machine reaches one of
+    /// `others`. The caller must apply a timeout.
     fn as_seen_by(
         &self,
-        to: &Endpoint,
+        _to: &Endpoint,
         _others: &[Endpoint],
-    ) -> impl Future<Output = std::io::Result<Endpoint>> + Send {
-        std::future::ready(Ok(to.clone()))
+    ) -> impl Future<Output = Option<Endpoint>> + Send {
+        std::future::ready(None)
     }
 
     /// Returns the addresses of the machine's network interfaces, primary addresses first.

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A blocking function that returns the addresses of a host name. Their ports are ignored.
-pub(crate) type Lookup = Arc<dyn Fn(&str) -> Result<Vec<SocketAddr>> + Send + Sync>;
+type Lookup = Arc<dyn Fn(&str) -> Result<Vec<SocketAddr>> + Send + Sync>;
 
 /// The state of one host name.
 #[derive(Default)]
@@ -44,7 +44,7 @@ impl PeerAddressCache {
         Self::new(Arc::new(|host| Ok((host, 0).to_socket_addrs()?.collect())))
     }
 
-    pub(crate) fn new(lookup: Lookup) -> Self {
+    fn new(lookup: Lookup) -> Self {
         Self {
             lookup,
             hosts: Mutex::default(),

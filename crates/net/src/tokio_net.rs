@@ -66,7 +66,7 @@ impl Net for TokioNet {
         Ok(BoxIo::new(TcpIo::new(stream)?))
     }
 
-    async fn as_seen_by(&self, to: &Endpoint, others: &[Endpoint]) -> Result<Endpoint> {
+    async fn as_seen_by(&self, to: &Endpoint, others: &[Endpoint]) -> Option<Endpoint> {
         crate::own_name::as_seen_by(&PEER_ADDRESSES, to, others).await
     }
 

@@ -43,7 +43,7 @@ pub trait StreamConnector: Send + Sync + 'static {
         &'a self,
         to: &'a Endpoint,
         others: &'a [Endpoint],
-    ) -> BoxFuture<'a, std::io::Result<Endpoint>>;
+    ) -> BoxFuture<'a, Option<Endpoint>>;
 
     /// Returns the addresses of the machine's network interfaces.
     fn own_addresses(&self) -> Vec<IpAddr>;
@@ -76,7 +76,7 @@ impl<N: Net> StreamConnector for N {
         &'a self,
         to: &'a Endpoint,
         others: &'a [Endpoint],
-    ) -> BoxFuture<'a, std::io::Result<Endpoint>> {
+    ) -> BoxFuture<'a, Option<Endpoint>> {
         self.as_seen_by(to, others).boxed()
     }
 

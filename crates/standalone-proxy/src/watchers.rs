@@ -33,8 +33,6 @@ pub(crate) enum WatchError {
     Connect(#[from] tonic::transport::Error),
     #[error("{}", std::error::Error::source(.0).map_or_else(|| .0.message().to_owned(), root_cause))]
     Stream(#[from] tonic::Status),
-    #[error("{0}")]
-    Lookup(#[from] std::io::Error),
     #[error("no response")]
     Silent(#[from] tokio::time::error::Elapsed),
     #[error("the node has closed the connection")]
@@ -201,9 +199,11 @@ pub(crate) async fn fetch_view(
     }
 }
 
-/// Avoids loopback for a node on this machine. Accounts match the proxy's address, so all nodes must see the same one.
+/// Avoids loopback for a node on this machine, if that also responds at the machine's network address. Accounts match the
+/// proxy's address, so all nodes should see the same one.
 async fn network_address(
-    cluster: &RemoteCluster,
+    cluster: &Arc<RemoteCluster>,
+    node: NodeId,
     address: &Endpoint,
 ) -> Result<Endpoint, WatchError> {
     let members: Vec<_> = cluster
@@ -213,11 +213,16 @@ async fn network_address(
         .flatten()
         .cloned()
         .collect();
-    Ok(timeout(
-        SILENCE_TIMEOUT,
-        cluster.net.address_seen_by(address, &members),
-    )
-    .await??)
+    let lookup = cluster.net.address_seen_by(address, &members);
+    let Ok(Some(own)) = timeout(SILENCE_TIMEOUT, lookup).await else {
+        return Ok(address.clone());
+    };
+    // In this order, a node that is just starting does not seem to listen only on loopback.
+    let over_loopback = fetch_view(cluster, node, address).await;
+    match fetch_view(cluster, node, &own).await {
+        Ok(_) => Ok(own),
+        Err(_) => over_loopback.map(|_| address.clone()),
+    }
 }
 
 /// Connects to a node, and applies its updates until that fails.
@@ -226,7 +231,7 @@ async fn receive(
     node: NodeId,
     address: &Endpoint,
 ) -> Result<std::convert::Infallible, WatchError> {
-    let address = &network_address(cluster, address).await?;
+    let address = &network_address(cluster, node, address).await?;
     let replies = watch::Sender::<ProxyHoldReply>::default();
     let (client, mut updates) = timeout(
         SILENCE_TIMEOUT,
