@@ -193,6 +193,9 @@ pub(crate) trait ServerHandle: Send + Sync {
     /// Returns the global variables that the running mysqld had when it was validated.
     fn initial_settings(&self) -> Arc<SharedSettings>;
 
+    /// Returns the system time zone of the running mysqld.
+    fn time_zone(&self) -> Option<String>;
+
     /// Subscribes to the reasons against client writes.
     fn watch_write_state(&self) -> watch::Receiver<WriteState>;
 }
@@ -217,6 +220,11 @@ impl<N: Net, H: Host> ServerHandle for ManagedServer<N, H> {
             .as_ref()
             .map(|server| server.initial_settings.clone())
             .unwrap_or_default()
+    }
+
+    fn time_zone(&self) -> Option<String> {
+        let process = self.running.borrow().as_ref()?.process.clone();
+        self.host.time_zone(&process)
     }
 
     fn watch_write_state(&self) -> watch::Receiver<WriteState> {

@@ -29,16 +29,18 @@ pub(super) fn load(context: &NodeContext) {
 }
 
 /// Returns the cluster's settings history. If the primary has published none, the current settings
-/// are taken from `variables`, the global variables of this node's server.
+/// are taken from the global `variables` and the time `zone` of this node's server.
 pub(crate) fn cluster_history(
     context: &NodeContext,
     variables: &BTreeMap<String, String>,
+    zone: Option<String>,
 ) -> SettingsHistory {
     let current = context.shared.settings_history.borrow();
     let mut history = SettingsHistory::clone(&current);
     if history.now.is_empty() {
         let mut values = variables.clone();
         values.retain(|name, _| is_recorded_setting(name));
+        values.extend(zone.map(|zone| (TIME_ZONE_KEY.to_owned(), zone)));
         // A replica overrides some settings, so prefer the cluster's values.
         values.extend((**context.shared.settings.borrow()).clone());
         history.now = values;

@@ -243,7 +243,8 @@ impl BackupCopier {
             })
         };
         let to_wire = |set: &GtidSet| set.to_wire().into();
-        let history = settings_history::cluster_history(&self.context, &variables);
+        let history =
+            settings_history::cluster_history(&self.context, &variables, self.server.time_zone());
         let head = CopyHead {
             cluster_id: self.context.cluster.0,
             node: self.context.node().0,
