@@ -22,10 +22,10 @@ const MYSQL_DIR: &str = "/opt/mysql";
 /// The Debian packages that Quorate's package depends on or recommends, and those that an
 /// administrator uses.
 const PACKAGES: &str =
-    "adduser,dbus,libgcc-s1,logrotate,nftables,openssh-server,polkitd,sudo,systemd-sysv";
+    "adduser,dbus,libgcc-s1,logrotate,nftables,openssh-server,polkitd,sudo,systemd-sysv,tzdata";
 /// The name of the base image in the cache directory. Change it whenever the image is built
 /// differently.
-const BASE_IMAGE: &str = "machine.2";
+const BASE_IMAGE: &str = "machine.3";
 
 /// Runs a command and returns its standard output.
 ///

@@ -107,10 +107,6 @@ async fn set_up_old_server(operator: &Operator) {
     let tree = debian_packages("wordpress", &["php-cli", "php-mysql", "wordpress"]).await;
     let network = &operator.network;
     network.copy_to(tree.root(), DB1);
-    for host in HOSTS {
-        network.copy_to(Path::new("/usr/share/zoneinfo"), host);
-        network.run_on(host, "cp -aT zoneinfo /usr/share/zoneinfo");
-    }
     network.copy_to(
         &Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/journey"),
         DB1,
