@@ -80,6 +80,25 @@ pub struct TimedChecksum {
     pub duration: Duration,
 }
 
+/// What a snapshot shows of a table.
+enum TableContents {
+    Missing,
+    /// The table has only virtual columns.
+    RowCount(u64),
+    Checksum(String),
+}
+
+impl TableContents {
+    /// Returns the text that is compared with the other side's, which may come from another version.
+    fn into_text(self) -> String {
+        match self {
+            Self::Missing => "no table".to_owned(),
+            Self::RowCount(rows) => format!("{rows} rows"),
+            Self::Checksum(text) => text,
+        }
+    }
+}
+
 /// The sessions that a comparison keeps open on one server between its steps.
 #[derive(Debug, Default)]
 pub struct ComparisonSessions {
@@ -170,9 +189,9 @@ impl AdminSession {
     ) -> Result<TimedChecksum, AdminSessionError> {
         let (action, started_at) = ("checksum a table in a snapshot", Instant::now());
         self.run(action, "SAVEPOINT before_table").await?;
-        let checksum = match self.checksum_if_exists(table).await {
+        let checksum = match self.read_contents(table).await {
             Err(error) if error.has_code(&CONCURRENT_DDL_CODES) => None,
-            read => read?,
+            read => Some(read?.into_text()),
         };
         // This releases the metadata lock, but keeps the snapshot.
         self.run(action, "ROLLBACK TO SAVEPOINT before_table")
@@ -181,21 +200,28 @@ impl AdminSession {
         Ok(TimedChecksum { checksum, duration })
     }
 
-    async fn checksum_if_exists(
+    async fn read_contents(
         &mut self,
         table: &TableName,
-    ) -> Result<Option<String>, AdminSessionError> {
+    ) -> Result<TableContents, AdminSessionError> {
         if !self.lock_definition(table).await? {
-            return Ok(Some("no table".to_owned()));
+            return Ok(TableContents::Missing);
         }
-        match self.checksum_range(table, &KeyRange::default()).await {
-            // The table has only virtual columns.
-            Err(AdminSessionError::UnexpectedResponse { .. }) => {
-                let sql = format!("SELECT CONCAT(COUNT(*), ' rows') FROM {}", table.quoted());
-                Ok(self.run("count the rows of a table", &sql).await?.scalar())
+        let action = "read the rows of a table";
+        let contents = match self.stored_columns(table).await?.is_empty() {
+            true => {
+                let sql = format!("SELECT COUNT(*) FROM {}", table.quoted());
+                let rows = self.run(action, &sql).await?.rows;
+                rows.first()
+                    .and_then(|row| number(row, 0))
+                    .map(TableContents::RowCount)
             }
-            read => read,
-        }
+            false => self
+                .checksum_range(table, &KeyRange::default())
+                .await?
+                .map(TableContents::Checksum),
+        };
+        contents.ok_or(AdminSessionError::UnexpectedResponse { action })
     }
 
     async fn list_table_changes(&mut self) -> Result<TableListing, AdminSessionError> {

@@ -288,6 +288,9 @@ impl AdminSession {
     ) -> Result<String, AdminSessionError> {
         let columns = self.stored_columns(table).await?;
         let action = "compute the checksum of a table";
+        if columns.is_empty() {
+            return Err(AdminSessionError::UnexpectedResponse { action });
+        }
         let sql = checksum_sql(table, &columns) + filter;
         let result = self.run(action, &sql).await?;
         let text = |i| result.rows.first().and_then(|row| row.text(i));
@@ -299,7 +302,7 @@ impl AdminSession {
 
     /// Returns the name and type of each stored column. Virtual columns are excluded, because their
     /// values depend on the reader's session settings.
-    async fn stored_columns(
+    pub(super) async fn stored_columns(
         &mut self,
         table: &TableName,
     ) -> Result<Vec<(String, String)>, AdminSessionError> {
@@ -311,9 +314,7 @@ impl AdminSession {
         );
         let result = self.run(action, &sql).await?;
         let columns: Option<Vec<_>> = result.rows.iter().map(text_pair).collect();
-        columns
-            .filter(|columns| !columns.is_empty())
-            .ok_or(AdminSessionError::UnexpectedResponse { action })
+        columns.ok_or(AdminSessionError::UnexpectedResponse { action })
     }
 
     /// Kills the node's sessions that are locking or reading a table for a consistency check, and
