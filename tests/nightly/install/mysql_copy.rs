@@ -10,6 +10,13 @@ use crate::BINARY;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 
+async fn require_downloaded_mysql() {
+    assert!(
+        mysql().await.downloaded_dir(&default_cache()).is_some(),
+        "this test needs the MySQL that Quorate downloads: unset QUORATE_MYSQLD, and remove mysqld from PATH"
+    );
+}
+
 async fn wipe(cluster: &mut Cluster, id: NodeId) {
     cluster.kill_node(id).await;
     for dir in ["mysql", "raft"] {
@@ -19,10 +26,7 @@ async fn wipe(cluster: &mut Cluster, id: NodeId) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_copies_mysql_from_a_peer() {
-    if mysql().await.downloaded_dir(&default_cache()).is_none() {
-        println!("skipped: this machine has its own MySQL installation");
-        return;
-    }
+    require_downloaded_mysql().await;
     let options = ClusterOptions {
         certs: true,
         ..ClusterOptions::default()
@@ -45,10 +49,7 @@ async fn node_copies_mysql_from_a_peer() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_downloads_only_the_series_of_its_cluster_or_its_data() {
-    if mysql().await.downloaded_dir(&default_cache()).is_none() {
-        println!("skipped: this machine has its own MySQL installation");
-        return;
-    }
+    require_downloaded_mysql().await;
     let old = older_mysql().await;
     let options = ClusterOptions {
         certs: true,

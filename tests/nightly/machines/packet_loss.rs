@@ -1,13 +1,18 @@
-//! Packet loss causes no failover and does not make a node look dead, and the router drops what it is asked to.
+//! Packet loss loses no commit and does not make a replica look dead, and the router drops what it is asked to.
 
 use std::time::Duration;
 
-use quorate_tests::{CommitMonitor, Haproxy, Machines, Packets, SqlClient, run_in_private_network};
+use quorate_tests::{
+    CommitMonitor, Haproxy, Machines, Packets, RowWriter, SqlClient, assert_rows_survived,
+    run_in_private_network,
+};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::start_cluster;
+use super::{TIMEOUT, start_cluster};
 
 const LOSS_DURATION: Duration = Duration::from_secs(40);
+/// TCP alone waits 6 s for a segment that it loses five times in a row, which happens in about one run in a hundred.
+const PAUSE_MAX: Duration = Duration::from_secs(12);
 const IDLE_SESSIONS: usize = 60;
 const POOL_SIZE: usize = 500;
 
@@ -25,9 +30,14 @@ async fn lose_packets(machines: &Machines, directions: [Packets; 2], percent: u8
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn ten_percent_loss_keeps_the_primary_and_the_sessions_of_a_replica() {
+async fn ten_percent_loss_loses_no_commit_and_keeps_the_sessions_of_a_replica() {
     run_in_private_network(async {
         let (cluster, primary) = start_cluster("packet-loss").await;
+        cluster
+            .connect(primary)
+            .await
+            .run_all(&[RowWriter::CREATE_TABLE])
+            .await;
         let _haproxy = Haproxy::start(&cluster.dir, Haproxy::manual_config()).await;
         let mut monitor = CommitMonitor::default();
         let client = monitor.add_client(Haproxy::READ_WRITE_PORT, 0);
@@ -51,10 +61,24 @@ async fn ten_percent_loss_keeps_the_primary_and_the_sessions_of_a_replica() {
         for sql in &mut idle {
             sql.run_all(&["DO 1"]).await;
         }
-        // Loss at the primary can let its lease expire for long enough to close sessions.
-        lose_packets(machines, packets_of(primary), 10).await;
-        println!("longest pause: {:.1?}", client.longest_pause(since));
         assert_eq!(changes().await, Some(changes_before));
+
+        // Loss at the primary can close sessions, and cause a failover.
+        let writer = RowWriter::start_throttled(vec![Haproxy::READ_WRITE_PORT], 4);
+        lose_packets(machines, packets_of(primary), 10).await;
+        assert!(monitor.wait_for_commits().await);
+        let pause = client.longest_pause(since);
+        println!(
+            "longest pause: {pause:.1?}; primary changes: {changes_before}, then {:?}",
+            changes().await
+        );
+        assert!(pause < PAUSE_MAX);
+        let outcomes = writer.finish().await;
+        assert!(!outcomes.acknowledged.is_empty());
+        let socket = cluster
+            .node(cluster.wait_for_primary(TIMEOUT).await)
+            .socket();
+        assert_rows_survived(&[socket], &outcomes, &outcomes.acknowledged).await;
         cluster.stop();
     })
     .await;

@@ -283,9 +283,17 @@ mod tests {
 
     #[test]
     fn log_file_needs_write_access() {
-        // Permissions do not restrict root.
+        // Permissions do not restrict root, so the test runs again as nobody.
         if geteuid().is_root() {
-            return;
+            let mut test = std::process::Command::new("/proc/self/exe");
+            test.arg("check::paths::tests::log_file_needs_write_access")
+                .current_dir("/")
+                .env_remove("TMPDIR");
+            let output = std::os::unix::process::CommandExt::uid(&mut test, 65534)
+                .output()
+                .unwrap();
+            let text = String::from_utf8_lossy(&output.stdout);
+            return assert!(text.contains("ok. 1 passed"), "{output:?}");
         }
         let base = tempfile::tempdir().unwrap();
         let dir = base.path().join("logs");
