@@ -129,7 +129,7 @@ pub(crate) struct InjectedFault {
 /// Injects random faults into the cluster and keeps statistics about them.
 pub(crate) struct FaultInjector {
     pub(crate) random: SplitMix64,
-    started_at: Instant,
+    pub(crate) started_at: Instant,
     pub(crate) counts: BTreeMap<FaultKind, u64>,
     /// Whether a mysqld got SIGTERM in this round. It then commits transactions that are waiting
     /// for an ACK, and clients that bypass the gate can see them. Quorate's guarantees exclude this

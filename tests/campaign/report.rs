@@ -6,7 +6,25 @@ use std::time::Duration;
 use crate::faults::FaultKind;
 use crate::runner::ChaosTest;
 
+const LONG_PAUSE: Duration = Duration::from_secs(10);
+
 impl ChaosTest {
+    /// Prints each long time without a commit after a fault on the primary, and returns whether there was one.
+    pub(crate) fn print_long_pauses(&self) -> bool {
+        let records = self.history.records();
+        let mut has_long_pause = false;
+        for (injected_at, kind) in &self.faults.primary_faults {
+            let pause = records.rows.first_commit_after(*injected_at);
+            if let Some(pause) = pause.filter(|pause| *pause > LONG_PAUSE) {
+                let at_s = (*injected_at - self.faults.started_at).as_secs_f64();
+                let time = jiff::Timestamp::now() - injected_at.elapsed();
+                println!("long pause: {pause:.1?} after {kind:?} at {at_s:.2} s, {time:.3}");
+                has_long_pause = true;
+            }
+        }
+        has_long_pause
+    }
+
     pub(crate) fn print_report(&self) {
         let records = self.history.records();
         let rows = &records.rows;

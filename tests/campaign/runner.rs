@@ -262,7 +262,10 @@ async fn run(args: &Args, duration: Duration) -> Result<(), Violation> {
     test.print_report();
     // Dropping the disks unmounts them as soon as the nodes have closed their files.
     test.faults.log_disks.clear();
-    test.cluster.stop();
+    match test.print_long_pauses() {
+        true => println!("logs and data: {}", test.cluster.dir.display()),
+        false => test.cluster.stop(),
+    }
     Ok(())
 }
 
