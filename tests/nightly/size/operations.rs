@@ -1,22 +1,28 @@
 //! Routine operations under continuous writes, on servers with eight times as much data as their buffer pools hold.
 
+mod undo;
+mod warm_reads;
+
 use std::process::Command;
 use std::time::Duration;
 
 use quorate_tests::{
     Cluster, ClusterOptions, RowWriter, Signal, SqlClient, assert_rows_survived,
-    change_without_logging, client_port_tls_config, run_quorate,
+    change_without_logging, client_port_tls_config,
 };
 use quorate_types::NodeId;
 use tokio::task::{JoinSet, block_in_place};
 use tokio::time::{Instant, sleep};
 
+use self::warm_reads::WarmReads;
 use super::numbers;
 use crate::BINARY;
 
-const TIMEOUT: Duration = Duration::from_secs(900);
+const TIMEOUT: Duration = Duration::from_secs(3600);
 const IDLE_TIME: Duration = Duration::from_secs(20);
 const MEMORY_KIB_MAX: u64 = 300 << 10;
+/// The number of rows in 100 MB.
+const ROWS: u64 = 100_000;
 const ROWS_PER_INSERT: u64 = 2000;
 
 /// The results that must not grow with the size of the servers.
@@ -27,26 +33,30 @@ struct Measurements {
     restart: Duration,
     /// The CPU time of all sidecars and servers during [`IDLE_TIME`].
     idle_cpu: Duration,
+    peak_kib: u64,
 }
 
-/// With `QUORATE_FULL_SIZE` set, repeats the run with ten times the data, and compares the two.
+/// With `QUORATE_FULL_SIZE=1`, also runs with 1 GB, and compares the two. A larger number compares that many GB with 1 GB.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn maintenance_refuses_no_write() {
-    let small = run(1).await;
-    println!("100 MB and 1,000 tables: {small:?}");
-    if std::env::var_os("QUORATE_FULL_SIZE").is_some() {
-        let full = run(10).await;
-        println!("1 GB and 10,000 tables: {full:?}");
-        assert!(full.failover <= 2 * small.failover);
+    let gigabytes = std::env::var("QUORATE_FULL_SIZE").ok();
+    let gigabytes = gigabytes.map(|text| {
+        text.parse::<u64>()
+            .expect("QUORATE_FULL_SIZE is a number of GB")
+    });
+    let small = run(if gigabytes > Some(1) { 10 } else { 1 }).await;
+    if let Some(gigabytes) = gigabytes {
+        let full = run(10 * gigabytes).await;
+        assert!(full.failover <= small.failover * 3 / 2);
         assert!(full.restart <= 2 * small.restart);
         assert!(full.idle_cpu <= 2 * small.idle_cpu);
+        // The sidecar's caches are not full yet with 100 MB.
+        assert!(gigabytes == 1 || full.peak_kib <= small.peak_kib * 3 / 2);
     }
 }
 
-/// Runs all operations with `scale` times 100 MB of rows and 1,000 tables.
+/// Runs all operations with `scale` times 100 MB of rows, and as many thousands of tables, up to ten.
 async fn run(scale: u64) -> Measurements {
-    let started_at = Instant::now();
-    let done = |step: &str| println!("{:>5} s: {step}", started_at.elapsed().as_secs());
     let certs = tempfile::tempdir().expect("create a temporary directory");
     let ports = client_port_tls_config(&certs.path().join("ports"), BINARY);
     let options = ClusterOptions {
@@ -61,25 +71,24 @@ async fn run(scale: u64) -> Measurements {
     let [replica, other] = cluster.others(primary)[..] else {
         panic!("expected two replicas");
     };
+    let mut steps = StepLog::new(scale);
     load(&cluster, primary, scale).await;
+    steps.finish(&cluster, "load the data");
     let idle_cpu = measure_idle_cpu(&cluster).await;
-    done("loaded the data");
+    steps.finish(&cluster, "idle");
 
     let writer = RowWriter::start_throttled(vec![cluster.node(primary).ports.read_write], 4);
     replace_replica(&mut cluster, replica).await;
-    done("replaced a replica");
-    block_in_place(|| back_up_and_restore(&cluster));
-    done("backed up and restored");
+    steps.finish(&cluster, "clone a replica");
+    undo::back_up_and_undo(&cluster, &mut steps).await;
     find_planted_difference(&cluster, other).await;
-    done("found a difference");
+    steps.finish(&cluster, "find a difference");
     let mut sql = cluster.connect(primary).await;
-    let altered = sql
-        .run_within("ALTER TABLE large ADD INDEX (n)", TIMEOUT)
-        .await;
-    altered.expect("change the largest table");
-    done("changed the largest table");
-    assert_small_sidecars(&cluster);
+    let altered = sql.run_within("ALTER TABLE large ADD INDEX (n)", TIMEOUT);
+    altered.await.expect("change the largest table");
+    steps.finish(&cluster, "change the largest table");
     let restart = restart_sidecar(&mut cluster, other).await;
+    steps.finish(&cluster, "catch up, and restart a sidecar");
     for node in [replica, other] {
         cluster.restart_with(node, BINARY).await;
     }
@@ -89,26 +98,58 @@ async fn run(scale: u64) -> Measurements {
     assert_eq!(cluster.primary().await, Some(primary));
     cluster.restart_with(primary, BINARY).await;
     let outcomes = writer.finish().await;
-    assert_rows_survived(
-        &[cluster
-            .node(cluster.wait_for_primary(TIMEOUT).await)
-            .socket()],
-        &outcomes,
-        &outcomes.acknowledged,
-    )
-    .await;
-    done("restarted every node");
+    let primary = cluster.node(cluster.wait_for_primary(TIMEOUT).await);
+    assert_rows_survived(&[primary.socket()], &outcomes, &outcomes.acknowledged).await;
+    steps.finish(&cluster, "restart every node");
+
+    let reads = WarmReads::measure(&cluster, ROWS * scale).await;
     let failover = kill_primary(&mut cluster).await;
-    done("killed the primary");
-    assert!(
-        failover < Duration::from_secs(2),
-        "the failover took {failover:?}"
-    );
-    cluster.stop();
-    Measurements {
+    let warm_up = reads.wait_until_regained(&cluster).await;
+    steps.finish(&cluster, "read, and kill the primary");
+    let measurements = Measurements {
         failover,
         restart,
         idle_cpu,
+        peak_kib: steps.peak_kib,
+    };
+    println!(
+        "{measurements:?}; reads had regained their throughput {warm_up:?} after the failover"
+    );
+    assert!(failover < Duration::from_secs(2) && steps.peak_kib < MEMORY_KIB_MAX);
+    cluster.stop();
+    measurements
+}
+
+/// Prints the duration of each step, and the most memory that a sidecar has used in it.
+struct StepLog {
+    scale: u64,
+    started_at: Instant,
+    peak_kib: u64,
+}
+
+impl StepLog {
+    fn new(scale: u64) -> Self {
+        Self {
+            scale,
+            started_at: Instant::now(),
+            peak_kib: 0,
+        }
+    }
+
+    fn finish(&mut self, cluster: &Cluster, step: &str) {
+        let mut peak_kib = 0;
+        for node in cluster.nodes.values() {
+            let Some(pid) = node.pid() else { continue };
+            peak_kib = peak_kib.max(node.memory_kib("VmHWM"));
+            std::fs::write(format!("/proc/{pid}/clear_refs"), "5").expect("reset the peak");
+        }
+        let seconds = self.started_at.elapsed().as_secs_f64();
+        println!(
+            "| {} MB | {step} | {seconds:.1} s | {} MiB |",
+            100 * self.scale,
+            peak_kib >> 10
+        );
+        (self.started_at, self.peak_kib) = (Instant::now(), self.peak_kib.max(peak_kib));
     }
 }
 
@@ -116,7 +157,7 @@ async fn load(cluster: &Cluster, primary: NodeId, scale: u64) {
     let mut sql = cluster.connect(primary).await;
     let large = "CREATE TABLE large (id INT PRIMARY KEY, n INT, v VARBINARY(1000))";
     sql.run_all(&[RowWriter::CREATE_TABLE, large]).await;
-    for start in (0..100_000 * scale).step_by(ROWS_PER_INSERT as usize) {
+    for start in (0..ROWS * scale).step_by(ROWS_PER_INSERT as usize) {
         let rows = numbers(ROWS_PER_INSERT);
         let insert = format!(
             "INSERT INTO large SELECT {start} + i, CRC32({start} + i) % 1000000, RANDOM_BYTES(1000) FROM {rows}"
@@ -127,7 +168,7 @@ async fn load(cluster: &Cluster, primary: NodeId, scale: u64) {
     for client in 0..4 {
         let mut sql = cluster.connect(primary).await;
         creators.spawn(async move {
-            for table in 0..250 * scale {
+            for table in 0..250 * scale.min(10) {
                 let create = format!("CREATE TABLE t{client}_{table} (id INT PRIMARY KEY, v INT)");
                 sql.run_within(&create, TIMEOUT)
                     .await
@@ -189,18 +230,6 @@ async fn replace_replica(cluster: &mut Cluster, id: NodeId) {
     wait_until_caught_up(cluster).await;
 }
 
-fn back_up_and_restore(cluster: &Cluster) {
-    let dir = tempfile::tempdir_in(&cluster.dir).expect("create a directory");
-    let [backups, restored] =
-        ["backups", "restored"].map(|name| dir.path().join(name).display().to_string());
-    let connection = cluster.connection_args();
-    let mut create = vec!["backup", "create", &backups];
-    create.extend(connection.iter().map(String::as_str));
-    println!("{}", run_quorate(BINARY, &create));
-    let report = run_quorate(BINARY, &["restore", "--from", &backups, "--out", &restored]);
-    println!("{report}");
-}
-
 async fn find_planted_difference(cluster: &Cluster, id: NodeId) {
     let node = cluster.node(id);
     change_without_logging(node, "UPDATE app.large SET n = n + 1 WHERE id = 77777").await;
@@ -215,18 +244,6 @@ async fn find_planted_difference(cluster: &Cluster, id: NodeId) {
         "{text}"
     );
     change_without_logging(node, "UPDATE app.large SET n = n - 1 WHERE id = 77777").await;
-}
-
-fn assert_small_sidecars(cluster: &Cluster) {
-    for node in cluster.nodes.values() {
-        let peak_kib = node.memory_kib("VmHWM");
-        println!(
-            "the sidecar of node {} used up to {} MiB",
-            node.id,
-            peak_kib >> 10
-        );
-        assert!(peak_kib < MEMORY_KIB_MAX);
-    }
 }
 
 async fn restart_sidecar(cluster: &mut Cluster, id: NodeId) -> Duration {
