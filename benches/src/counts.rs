@@ -24,11 +24,17 @@ pub(crate) struct CounterReading {
     wake_ups: BTreeMap<PathBuf, f64>,
 }
 
-fn read_field(file: &Path, name: &str) -> Option<f64> {
+pub(crate) fn read_field(file: &Path, name: &str) -> Option<f64> {
     std::fs::read_to_string(file)
         .ok()?
         .lines()
-        .find_map(|line| line.strip_prefix(name)?.trim().parse().ok())
+        .find_map(|line| {
+            line.strip_prefix(name)?
+                .split_whitespace()
+                .next()?
+                .parse()
+                .ok()
+        })
 }
 
 impl CounterReading {

@@ -27,6 +27,8 @@ impl MachineProcesses {
 pub(crate) struct CpuTimes {
     pub(crate) primary_mysqld: Duration,
     pub(crate) primary_sidecar: Duration,
+    /// The three mysqld processes.
+    pub(crate) servers: Duration,
     /// All processes on the three servers' machines.
     pub(crate) total: Duration,
 }
@@ -34,14 +36,23 @@ pub(crate) struct CpuTimes {
 impl CpuTimes {
     /// Reads the times since the processes started. The first machine is the primary's.
     pub(crate) fn read(machines: &[MachineProcesses]) -> anyhow::Result<Self> {
-        let all = machines.iter().flat_map(|machine| machine.all());
+        let servers = machines.iter().map(|machine| machine.mysqld);
+        let servers = servers.map(process_time).sum::<anyhow::Result<_>>()?;
+        let sidecars = machines.iter().filter_map(|machine| machine.sidecar);
+        let sidecars: Duration = sidecars.map(process_time).sum::<anyhow::Result<_>>()?;
         Ok(Self {
             primary_mysqld: process_time(machines[0].mysqld)?,
             primary_sidecar: machines[0]
                 .sidecar
                 .map_or(Ok(Duration::ZERO), process_time)?,
-            total: all.map(process_time).sum::<anyhow::Result<_>>()?,
+            servers,
+            total: servers + sidecars,
         })
+    }
+
+    /// Returns the sidecars' time divided by the servers'. A machine's varying speed affects both alike.
+    pub(crate) fn sidecar_share(self) -> f64 {
+        (self.total - self.servers).div_duration_f64(self.servers)
     }
 }
 
@@ -52,6 +63,7 @@ impl Sub for CpuTimes {
         Self {
             primary_mysqld: self.primary_mysqld - earlier.primary_mysqld,
             primary_sidecar: self.primary_sidecar - earlier.primary_sidecar,
+            servers: self.servers - earlier.servers,
             total: self.total - earlier.total,
         }
     }

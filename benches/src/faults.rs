@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use clap::ValueEnum;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::{Instant, sleep, timeout};
@@ -16,6 +16,8 @@ use crate::system::SystemUnderTest;
 
 /// How long the clients run before the fault, and after their recovery.
 const STEADY_TIME: Duration = Duration::from_secs(2);
+const HEAVY_LOAD: &str = "oltp_write_only:32";
+const HEAVY_LOAD_TIME: Duration = Duration::from_secs(20);
 /// The limit for one measurement, whose statements have no timeouts of their own.
 const MEASUREMENT_TIMEOUT: Duration = Duration::from_secs(300);
 const HEADER: &str = "| condition | fault | system | median pause, s | shortest to longest | errors | lost connections | \
@@ -29,6 +31,8 @@ pub(crate) enum Fault {
     Crash,
     /// SIGSTOP for the same processes, whose connections stay open.
     Freeze,
+    /// A crash after 32 more clients have written as fast as they can for 20 s. They stop at the crash.
+    BusyCrash,
 }
 
 /// The impact of each round, for each case.
@@ -43,13 +47,21 @@ pub(crate) async fn measure(system: &SystemUnderTest, fault: Fault) -> anyhow::R
 
 async fn write_through(system: &SystemUnderTest, fault: Fault) -> anyhow::Result<FaultImpact> {
     let clients = FaultClients::start(system.via_replica_port()).await?;
+    let mut load = None;
+    if fault == Fault::BusyCrash {
+        let load = load.insert(system.start_load(&HEAVY_LOAD.parse()?, MEASUREMENT_TIMEOUT)?);
+        sleep(HEAVY_LOAD_TIME).await;
+        ensure!(!load.has_exited(), "the load ended before the crash");
+    }
     sleep(STEADY_TIME).await;
     let fault_at = Instant::now();
     match fault {
         Fault::Switchover => system.switch_over().await?,
-        Fault::Crash => signal_primary(system, Signal::KILL)?,
+        Fault::Crash | Fault::BusyCrash => signal_primary(system, Signal::KILL)?,
         Fault::Freeze => signal_primary(system, Signal::STOP)?,
     }
+    // sysbench survives the failover only where its connections do, and would slow down just those systems.
+    drop(load);
     // The first of these commits may still be the old primary's, and a proxy may close connections late.
     clients.wait_for_commits().await?;
     sleep(STEADY_TIME).await;

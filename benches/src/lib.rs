@@ -27,6 +27,7 @@ mod router;
 mod run;
 mod scale;
 mod server;
+mod steady;
 mod summary;
 mod system;
 mod table;

@@ -4,7 +4,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::bail;
-use quorate_mysqld::{default_cache, prepare_seed};
 use quorate_tests::{TrafficMode, free_ports, mysql, start_relay, wait_for};
 
 use crate::run::ReplicationSetupKind;
@@ -21,7 +20,6 @@ pub(crate) async fn start_servers(
     link_delay: Option<TrafficMode>,
 ) -> anyhow::Result<Vec<UnmanagedMysqldProcess>> {
     let installation = mysql().await;
-    let seed = prepare_seed(&installation, &default_cache()).await?;
     let ports = free_ports(3);
     let mut servers = Vec::new();
     for (index, port) in ports.iter().enumerate() {
@@ -39,17 +37,14 @@ pub(crate) async fn start_servers(
                 },
             ],
         };
+        if kind == ReplicationSetupKind::GrRouterTuned {
+            extra_options.push("--loose-group-replication-member-expel-timeout=0".to_owned());
+        }
         extra_options.extend(certs.into_iter().flat_map(tls_options));
         let id = index as u32 + 1;
         servers.push(
-            UnmanagedMysqldProcess::start(
-                &installation,
-                &seed,
-                (id, *port),
-                &extra_options,
-                environment,
-            )
-            .await?,
+            UnmanagedMysqldProcess::start(&installation, (id, *port), &extra_options, environment)
+                .await?,
         );
     }
     match kind.uses_group_replication() {

@@ -8,6 +8,7 @@ use quorate_mysqld::{UnpackedPackageDir, default_cache, fetch_mysql_packages};
 use quorate_tests::{SqlClient, free_ports};
 
 use crate::mysql_replication::GROUP_NAME;
+use crate::run::ReplicationSetupKind;
 use crate::server::UnmanagedMysqldProcess;
 
 const PACKAGE: &str = "mysql-router";
@@ -21,6 +22,7 @@ pub(crate) struct RouterProcess {
 impl RouterProcess {
     /// Starts Router with its files in `dir`, and its certificate from `dir/certs`. Does not wait until it listens.
     pub(crate) async fn start(
+        kind: ReplicationSetupKind,
         servers: &[UnmanagedMysqldProcess],
         dir: &Path,
         uses_tls: bool,
@@ -62,7 +64,7 @@ impl RouterProcess {
             );
         }
         let (port, file) = (free_ports(1)[0], dir.join("mysqlrouter.conf"));
-        let config = include_str!("../router/mysqlrouter.conf")
+        let mut config = include_str!("../router/mysqlrouter.conf")
             .replace("{certs}", "{dir}/certs")
             .replace("{dir}", &dir.to_string_lossy())
             .replace("{root}", &package.root().to_string_lossy())
@@ -71,6 +73,11 @@ impl RouterProcess {
                 "{ssl_mode}",
                 if uses_tls { "PREFERRED" } else { "DISABLED" },
             );
+        if kind == ReplicationSetupKind::GrRouterTuned {
+            config = config
+                .replace("connect_timeout=5", "connect_timeout=1")
+                .replace("read_timeout=30", "read_timeout=1");
+        }
         std::fs::write(&file, config)?;
         let child = command(&package, "mysqlrouter")
             .arg("--config")

@@ -29,6 +29,8 @@ pub(crate) enum ReplicationSetupKind {
     GrHaproxy,
     /// Like `gr`, behind MySQL Router.
     GrRouter,
+    /// Like `gr-router`, with the shortest timeouts that both allow.
+    GrRouterTuned,
     /// Single-primary group replication with three members.
     Gr,
 }
@@ -43,12 +45,16 @@ impl ReplicationSetupKind {
     }
 
     pub(crate) fn uses_group_replication(self) -> bool {
-        matches!(self, Self::Gr | Self::GrHaproxy | Self::GrRouter)
+        matches!(self, Self::Gr | Self::GrHaproxy) || self.uses_router()
+    }
+
+    pub(crate) fn uses_router(self) -> bool {
+        matches!(self, Self::GrRouter | Self::GrRouterTuned)
     }
 
     /// Returns whether clients reach a new primary without an operator's help.
     pub(crate) fn fails_over(self) -> bool {
-        self.uses_quorate() || self == Self::GrRouter
+        self.uses_quorate() || self.uses_router()
     }
 }
 

@@ -1,27 +1,25 @@
 //! Runs a mysqld without Quorate, for the semi-sync and group replication setups.
 
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context, bail};
-use quorate_mysqld::{MysqlInstallation, MysqldSettings, TemplateDatadir};
-use quorate_tests::{Cluster, SqlClient, wait_for};
+use anyhow::Context;
+use quorate_mysqld::{MysqlInstallation, MysqldSettings};
+use quorate_tests::{Cluster, MysqldProcess, SqlClient};
 use tempfile::TempDir;
 
 /// A mysqld process with the options that Quorate uses, plus those of the replication setup.
 /// Dropping it kills the process.
 #[derive(Debug)]
 pub(crate) struct UnmanagedMysqldProcess {
-    child: Child,
-    dir: TempDir,
+    process: MysqldProcess,
+    _dir: TempDir,
     pub(crate) port: u16,
 }
 
 impl UnmanagedMysqldProcess {
     pub(crate) async fn start(
         installation: &MysqlInstallation,
-        seed: &TemplateDatadir,
         (id, port): (u32, u16),
         extra_options: &[String],
         environment: &[(String, String)],
@@ -31,22 +29,14 @@ impl UnmanagedMysqldProcess {
         std::fs::create_dir_all(&parent)?;
         let dir = tempfile::tempdir_in(parent.canonicalize()?)
             .context("failed to create a temporary directory for mysqld")?;
-        let datadir = dir.path().join("data");
-        seed.copy_to(&datadir)?;
-        let mut settings = MysqldSettings::new(id, port, dir.path().join("s"));
+        let [datadir, socket] = ["data", "s"].map(|name| dir.path().join(name));
+        let mut settings = MysqldSettings::new(id, port, socket.clone());
         settings.buffer_pool_bytes = 64 << 20;
-        let (program, args) = installation
-            .mysqld
-            .split_first()
-            .context("the mysqld command line is empty")?;
-        let log = std::fs::File::create(dir.path().join("error.log"))?;
         // Start mysqld in its own process session, as a Quorate node does.
-        let mut command = Command::new("setsid");
-        command
-            .arg(program)
-            .args(args)
-            .arg("--no-defaults")
-            .args(&installation.options)
+        let mut process =
+            MysqldProcess::prepare(installation, &datadir, &socket, Some("setsid")).await;
+        process
+            .command()
             .args(settings.argv(installation.version, &datadir))
             .envs(environment.iter().map(|(name, value)| (name, value)))
             // Without a Raft log on a majority of disks, each server must sync its own commits.
@@ -57,39 +47,21 @@ impl UnmanagedMysqldProcess {
             .arg("--read-only=OFF")
             // Replicas must binlog what they apply, so that they could become the source later.
             .arg("--log-replica-updates=ON")
-            .args(extra_options)
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(log);
-        if rustix::process::geteuid().is_root() {
-            command.arg("--user=root");
-        }
-        let child = command.spawn().context("failed to start mysqld")?;
-        let server = Self { child, dir, port };
-        let timeout = Duration::from_secs(60);
-        if !wait_for(timeout, async || {
-            SqlClient::connect_root(&server.socket()).await.is_ok()
+            .args(extra_options);
+        process.start().await;
+        Ok(Self {
+            process,
+            _dir: dir,
+            port,
         })
-        .await
-        {
-            bail!(
-                "mysqld did not accept connections within 60 s; its error log: {}",
-                server.read_error_log()
-            );
-        }
-        Ok(server)
     }
 
     pub(crate) fn pid(&self) -> u32 {
-        self.child.id()
+        self.process.pid()
     }
 
     pub(crate) fn socket(&self) -> PathBuf {
-        self.dir.path().join("s")
-    }
-
-    fn read_error_log(&self) -> String {
-        std::fs::read_to_string(self.dir.path().join("error.log")).unwrap_or_default()
+        self.process.socket.clone()
     }
 
     /// Executes the statements as `root` on one connection.
@@ -97,7 +69,7 @@ impl UnmanagedMysqldProcess {
         let mut sql = SqlClient::connect_root(&self.socket()).await?;
         for statement in statements {
             let result = sql.run_within(statement, Duration::from_secs(60)).await;
-            result.with_context(|| format!("{statement}\n{}", self.read_error_log()))?;
+            result.with_context(|| format!("{statement}\n{}", self.process.error_log()))?;
         }
         Ok(())
     }
@@ -107,13 +79,5 @@ impl UnmanagedMysqldProcess {
             .await?
             .value(query)
             .await?)
-    }
-}
-
-impl Drop for UnmanagedMysqldProcess {
-    fn drop(&mut self) {
-        // Ignore errors: the process may have exited already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }

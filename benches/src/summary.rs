@@ -91,6 +91,24 @@ impl CaseResults<'_> {
     }
 }
 
+/// Returns the sidecars' relative CPU time divided by the baseline's, over all runs with clients. The runs of a round
+/// share their cluster, so each round counts as one pair.
+pub(crate) fn overall_sidecar_ratio(runs: &[BenchmarkRun]) -> Option<MeanRatio> {
+    let mean_share = |round, system| {
+        let is_selected = |run: &&BenchmarkRun| {
+            (run.round, run.system) == (round, system) && !run.workload.is_idle()
+        };
+        let selected = runs.iter().filter(is_selected);
+        let shares = selected.map(|run| run.result.cpu.sidecar_share());
+        Some(MeanRatio::from_ratios(shares)?.mean)
+    };
+    let rounds = 0..=runs.iter().map(|run| run.round).max()?;
+    MeanRatio::from_ratios(rounds.filter_map(|round| {
+        let own = mean_share(round, ReplicationSetupKind::Quorate)?;
+        Some(own / mean_share(round, ReplicationSetupKind::Baseline)?)
+    }))
+}
+
 pub(crate) fn group_by_case(
     runs: &[BenchmarkRun],
 ) -> BTreeMap<(Condition, &Workload), CaseResults<'_>> {
@@ -128,6 +146,32 @@ mod tests {
         assert_eq!(estimate(1).unwrap(), "1.00");
         assert_eq!(estimate(4).unwrap(), "1.10 (0.92 to 1.31)");
         assert_eq!(estimate(40).unwrap(), "1.10 (1.07 to 1.13)");
+    }
+
+    #[test]
+    fn sidecar_ratio_ignores_the_speed_of_the_machine() {
+        use ReplicationSetupKind::{Baseline, Quorate};
+        let run = |(system, workload, sidecars_s, servers_s): (_, &str, u64, u64)| {
+            let mut result = Measurement::default();
+            result.cpu.servers = Duration::from_secs(servers_s);
+            result.cpu.total = Duration::from_secs(sidecars_s + servers_s);
+            BenchmarkRun {
+                round: 0,
+                condition: Condition::Plain,
+                workload: workload.parse().unwrap(),
+                system,
+                result,
+            }
+        };
+        let runs = [
+            (Quorate, "bulk_load:2", 10, 40),
+            (Baseline, "bulk_load:2", 10, 10),
+            (Quorate, "oltp_insert:8", 3, 6),
+            (Baseline, "oltp_insert:8", 1, 2),
+            (Quorate, "idle", 9, 1),
+        ];
+        let ratio = overall_sidecar_ratio(&runs.map(run));
+        assert_eq!(ratio.unwrap().to_string(), "0.50");
     }
 
     #[test]

@@ -6,8 +6,8 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use quorate_mysqld::{FileLock, machine_lock};
 use quorate_tests::{
-    Cluster, ClusterOptions, Haproxy, ProxyProcess, SqlClient, Sysbench, client_port_tls_config,
-    eventually, free_ports,
+    Cluster, ClusterOptions, Haproxy, ProxyProcess, Signal, SqlClient, Sysbench, SysbenchProcess,
+    client_port_tls_config, eventually, free_ports,
 };
 use tempfile::TempDir;
 use tokio::time::Instant;
@@ -19,11 +19,12 @@ use crate::preload::Environment;
 use crate::router::RouterProcess;
 use crate::run::{Condition, Measurement, ReplicationSetupKind};
 use crate::server::UnmanagedMysqldProcess;
-use crate::workload::{CREATE_BULK_TABLE, Workload};
+use crate::workload::{CREATE_BULK_TABLE, CREATE_WIDE_TABLE, Workload};
 
 /// A replica that needs longer than this to catch up is considered broken.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(300);
 const START_TIMEOUT: Duration = Duration::from_secs(30);
+const STOP_TIMEOUT: Duration = Duration::from_secs(90);
 const TABLES: u32 = 4;
 const TABLE_ROWS: u32 = 10_000;
 /// The time that a system gets to finish the work of the previous run before it counts as idle.
@@ -37,6 +38,8 @@ pub(crate) struct SystemOptions {
     pub(crate) condition: Condition,
     pub(crate) rate: u32,
     pub(crate) accounts: u32,
+    /// Quorate's `retention.log_bytes`, unless it is the default.
+    pub(crate) log_bytes: Option<u64>,
     /// Otherwise Quorate has longer election timeouts, because a load saturates the shared cores.
     pub(crate) uses_default_timing: bool,
     pub(crate) server_environment: Environment,
@@ -104,6 +107,7 @@ impl SystemUnderTest {
         let sysbench_via_replica = sysbench_for(layout.via_replica_port).await?;
         let mut sql = SqlClient::connect(layout.client_port).await?;
         sql.run(CREATE_BULK_TABLE).await?;
+        sql.run(CREATE_WIDE_TABLE).await?;
         if options.accounts > 0 {
             let names: Vec<_> = (0..options.accounts)
                 .map(|number| format!("unused{number}"))
@@ -165,15 +169,9 @@ impl SystemUnderTest {
         if workload.is_idle() {
             return self.measure_idle(duration).await;
         }
-        let mut sysbench = match workload.is_via_replica {
-            true => self.sysbench_via_replica.clone(),
-            false => self.sysbench.clone(),
-        };
-        sysbench.threads = workload.threads;
-        let script = workload.install_script(self.dir.path())?;
         let counted = self.read_counters().await?;
         let before = CpuTimes::read(self.machines())?;
-        let running = sysbench.run(&script, duration, &self.dir.path().join("run.log"));
+        let running = self.start_load(workload, duration)?;
         let report = running.report(duration + Duration::from_secs(60)).await;
         ensure!(
             report.transactions > 0,
@@ -188,6 +186,33 @@ impl SystemUnderTest {
             cpu,
             counts: self.read_counters().await?.since(&counted),
         })
+    }
+
+    /// Starts the clients of a workload. Dropping the result stops them.
+    pub(crate) fn start_load(
+        &self,
+        workload: &Workload,
+        duration: Duration,
+    ) -> anyhow::Result<SysbenchProcess> {
+        let mut sysbench = match workload.is_via_replica {
+            true => self.sysbench_via_replica.clone(),
+            false => self.sysbench.clone(),
+        };
+        sysbench.threads = workload.threads;
+        let script = workload.install_script(self.dir.path())?;
+        Ok(sysbench.run(&script, duration, &self.dir.path().join("run.log")))
+    }
+
+    pub(crate) async fn connect_to_primary(&self) -> anyhow::Result<SqlClient> {
+        Ok(SqlClient::connect_root(&self.layout.sockets[0]).await?)
+    }
+
+    /// Returns a metric of the first node. Other systems than Quorate have none.
+    pub(crate) async fn metric(&self, name: &str) -> Option<f64> {
+        let BenchmarkServers::Cluster(members) = &self.members else {
+            return None;
+        };
+        members.0.nodes.values().next()?.metric(name).await
     }
 
     async fn read_counters(&self) -> anyhow::Result<CounterReading> {
@@ -238,6 +263,24 @@ impl SystemUnderTest {
             .collect()
     }
 
+    /// Lets Quorate's processes exit by themselves. An instrumented build writes its profile only then.
+    pub(crate) async fn shut_down(&mut self) {
+        let BenchmarkServers::Cluster(members) = &mut self.members else {
+            return;
+        };
+        let (cluster, proxy) = &mut **members;
+        if let Some(proxy) = proxy {
+            proxy.signal(Signal::TERM);
+            proxy.wait_for_exit().await;
+        }
+        for node in cluster.nodes.values() {
+            node.signal(Signal::TERM);
+        }
+        for node in cluster.nodes.values_mut() {
+            node.wait_for_exit(STOP_TIMEOUT).await;
+        }
+    }
+
     pub(crate) fn stop(self) {
         if let BenchmarkServers::Cluster(cluster) = self.members {
             cluster.0.stop();
@@ -247,8 +290,11 @@ impl SystemUnderTest {
 
 async fn start_quorate(
     system: &SystemOptions,
-    config: String,
+    mut config: String,
 ) -> anyhow::Result<(BenchmarkServers, SystemLayout)> {
+    if let Some(bytes) = system.log_bytes {
+        config += &format!("[retention]\nlog_bytes = {bytes}\n");
+    }
     let link_delay = system.condition.link_delay();
     let options = ClusterOptions {
         config,
@@ -327,9 +373,9 @@ async fn start_peer(
         layout.machines[0].sidecar = Some(proxy.pid());
     }
     let mut router = None;
-    if system.kind == ReplicationSetupKind::GrRouter {
+    if system.kind.uses_router() {
         let port = router
-            .insert(RouterProcess::start(&servers, dir, certs.is_some()).await?)
+            .insert(RouterProcess::start(system.kind, &servers, dir, certs.is_some()).await?)
             .port;
         (layout.client_port, layout.via_replica_port) = (port, port);
     }

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use crate::run::{BenchmarkRun, Measurement, ReplicationSetupKind, name_of};
-use crate::summary::{CaseResults, group_by_case};
+use crate::summary::{CaseResults, group_by_case, overall_sidecar_ratio};
 
 const LOAD_HEADER: &str = "| condition | workload | system | acknowledged/s | applied/s | Quorate / system | P50 ms | \
     P99 ms | P99, Quorate / system | CPU µs on the primary | CPU µs in all | longest ms |\n\
@@ -12,6 +12,24 @@ const IDLE_HEADER: &str = "| condition | workload | system | % of a core on the 
     Quorate / system |\n|---|---|---|--:|--:|---|\n";
 
 const COUNTS_HEADER: &str = "| condition | workload | system | statements | wake-ups | bytes written per byte |\n|---|---|---|--:|--:|--:|\n";
+
+const SIDECAR_HEADER: &str = "| condition | workload | system | sidecars / servers | Quorate / system |\n|---|---|---|--:|---|\n";
+
+/// Formats the comparison of the sidecars' CPU time with the baseline's, if that was measured.
+pub(crate) fn format_sidecar_cpu(runs: &[BenchmarkRun]) -> Option<String> {
+    let overall = overall_sidecar_ratio(runs)?;
+    let cells = |case: &CaseResults<'_>, system| {
+        let share: fn(&Measurement) -> f64 = |it| it.cpu.sidecar_share();
+        let ratio = ratio_cell(case, system, share);
+        format!("{:.3} | {ratio}", case.median(system, share))
+    };
+    let is_compared = |run: &&BenchmarkRun| run.system.uses_quorate() && !run.workload.is_idle();
+    let runs: Vec<_> = runs.iter().filter(is_compared).cloned().collect();
+    let rows = rows_with(&runs, cells, cells);
+    Some(format!(
+        "{SIDECAR_HEADER}{rows}| all | all | baseline | | {overall} |\n"
+    ))
+}
 
 /// Formats the work on the primary's machine per transaction, or per second if it is idle.
 pub(crate) fn format_counts(runs: &[BenchmarkRun]) -> String {

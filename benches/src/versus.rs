@@ -15,7 +15,7 @@ use crate::preload::PreloadLibrary;
 use crate::run::{BenchmarkRun, Condition, ReplicationSetupKind, name_of};
 use crate::system::{SystemOptions, SystemUnderTest};
 use crate::workload::Workload;
-use crate::{chart, machine, table};
+use crate::{chart, machine, steady, table};
 
 const DEFAULT_WORKLOADS: &str = "idle,oltp_point_select:8,oltp_point_select:8:via-replica,connect_select:8,\
     oltp_read_write:8,oltp_write_only:8,oltp_insert:1,oltp_insert:8,oltp_insert:32,bulk_load:2";
@@ -45,7 +45,7 @@ struct Args {
     )]
     conditions: Vec<Condition>,
     /// Workloads, separated by commas: `idle`, or SCRIPT:THREADS with one of sysbench's scripts, `connect_select`,
-    /// `bulk_load` or `large_commit`. With the suffix `:via-replica`, Quorate's clients connect to a replica's node.
+    /// `bulk_load`, `wide_update` or `large_commit`. With the suffix `:via-replica`, Quorate's clients connect to a replica's node.
     #[arg(long, value_delimiter = ',', default_value = DEFAULT_WORKLOADS)]
     workloads: Vec<Workload>,
     /// Instead of --workloads, run each script with these numbers of threads [default: 1,8,32].
@@ -57,17 +57,21 @@ struct Args {
     /// Instead of --workloads, measure the pauses and errors that these faults cause for writing clients.
     #[arg(long, value_delimiter = ',', conflicts_with_all = ["workloads", "threads", "scripts", "chart"])]
     faults: Vec<Fault>,
+    /// Instead of --workloads, write at a fixed rate for this long, and print a row for each minute.
+    #[arg(long, value_name = "MINUTES", conflicts_with_all = ["workloads", "threads", "scripts", "chart", "faults"])]
+    steady: Option<u32>,
     /// Duration of each sysbench run, in seconds.
-    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..))]
     seconds: u64,
-    /// Transactions per second, or 0 for as many as possible. Wake-ups are comparable only at the same rate.
-    #[arg(long, default_value_t = 0)]
-    rate: u32,
+    /// Transactions per second, or 0 for as many as possible [default: 0, or 200 with --steady]. Wake-ups are comparable only
+    /// at the same rate.
+    #[arg(long)]
+    rate: Option<u32>,
     /// Number of unused accounts to create.
     #[arg(long, default_value_t = 0)]
     accounts: u32,
     /// Number of times to start and measure each system. Four times as many halve the confidence interval.
-    #[arg(long, default_value_t = 12)]
+    #[arg(long, default_value_t = 6)]
     rounds: usize,
     /// Microseconds that `slow-sync` and `cloud` add to every fsync, to imitate network-attached storage
     /// [default: 1000]. Makes `slow-sync` the default.
@@ -76,6 +80,9 @@ struct Args {
     /// Do not give the machines equal CPU shares, which needs control groups. The results are then biased.
     #[arg(long)]
     no_cpu_groups: bool,
+    /// Stop Quorate with SIGTERM, so that an instrumented build writes its profile.
+    #[arg(long)]
+    stop_cleanly: bool,
     /// Write a chart of the ratios to `semisync-haproxy` to this SVG file.
     #[arg(long, value_name = "FILE")]
     chart: Option<PathBuf>,
@@ -153,7 +160,12 @@ async fn run_benchmark(args: &Args) -> anyhow::Result<()> {
             for &system in order.clone() {
                 println!("round {} ({})", round + 1, machine::load_average());
                 let start = || start_system(args, &library, groups.as_ref(), condition, system);
-                if args.faults.is_empty() {
+                if let Some(minutes) = args.steady {
+                    let servers = start().await?;
+                    println!("{}, {}", name_of(system), name_of(condition));
+                    steady::measure(&servers, minutes).await?;
+                    stop_system(args, servers).await;
+                } else if args.faults.is_empty() {
                     runs.extend(
                         run_workloads(args, start().await?, round, condition, system).await?,
                     );
@@ -161,7 +173,7 @@ async fn run_benchmark(args: &Args) -> anyhow::Result<()> {
                 for &fault in &args.faults {
                     let servers = start().await?;
                     let impact = faults::measure(&servers, fault).await?;
-                    servers.stop();
+                    stop_system(args, servers).await;
                     println!("  {} of {}: {impact:?}", name_of(fault), name_of(system));
                     impacts
                         .entry((condition, fault, system))
@@ -173,6 +185,8 @@ async fn run_benchmark(args: &Args) -> anyhow::Result<()> {
     }
     if !args.faults.is_empty() {
         println!("\n{}", faults::format_table(&impacts));
+    }
+    if runs.is_empty() {
         return Ok(());
     }
     println!(
@@ -180,6 +194,9 @@ async fn run_benchmark(args: &Args) -> anyhow::Result<()> {
         table::format_tables(&runs),
         table::format_counts(&runs)
     );
+    if let Some(table) = table::format_sidecar_cpu(&runs) {
+        println!("{table}");
+    }
     if let Some(file) = &args.chart {
         std::fs::write(file, chart::draw(&runs))
             .with_context(|| format!("failed to write the chart to {}", file.display()))?;
@@ -207,9 +224,13 @@ async fn start_system(
         kind: system,
         binary: quorate_binary(program.as_deref())?,
         condition,
-        rate: args.rate,
+        rate: args
+            .rate
+            .or(args.steady.map(|_| steady::DEFAULT_RATE))
+            .unwrap_or(0),
+        log_bytes: args.steady.map(|_| steady::LOG_BYTES),
         accounts: args.accounts,
-        uses_default_timing: !args.faults.is_empty(),
+        uses_default_timing: !args.faults.is_empty() || args.steady.is_some(),
         server_environment: library.for_servers(sync_delay_us),
         client_environment: library.for_clients(),
     });
@@ -253,6 +274,13 @@ async fn run_workloads(
     if let Some(peak_kib) = servers.peak_memory_kib().into_iter().max() {
         println!("  sidecar: {} MiB at most", peak_kib >> 10);
     }
-    servers.stop();
+    stop_system(args, servers).await;
     Ok(runs)
+}
+
+async fn stop_system(args: &Args, mut servers: SystemUnderTest) {
+    if args.stop_cleanly {
+        servers.shut_down().await;
+    }
+    servers.stop();
 }

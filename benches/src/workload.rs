@@ -9,6 +9,9 @@ use anyhow::{Context, bail};
 /// The table that `bulk_load` fills.
 pub(crate) const CREATE_BULK_TABLE: &str =
     "CREATE TABLE bulk (id BIGINT AUTO_INCREMENT PRIMARY KEY, v VARCHAR(1000))";
+/// The table that `wide_update` rewrites.
+pub(crate) const CREATE_WIDE_TABLE: &str =
+    "CREATE TABLE wide (id INT PRIMARY KEY, v VARBINARY(5000))";
 const IDLE: &str = "idle";
 const VIA_REPLICA: &str = "via-replica";
 
@@ -40,6 +43,7 @@ impl Workload {
             "bulk_load" => include_str!("../workloads/bulk_load.lua"),
             "connect_select" => include_str!("../workloads/connect_select.lua"),
             "large_commit" => include_str!("../workloads/large_commit.lua"),
+            "wide_update" => include_str!("../workloads/wide_update.lua"),
             _ => return Ok(self.script.clone()),
         };
         let path = dir.join(&self.script);

@@ -229,14 +229,19 @@ impl ProxyProcess {
         kill_process(Pid::from_child(&self.child), signal).expect("signal the proxy");
     }
 
-    /// Waits for a successful exit, which the caller has requested, and starts the proxy again.
-    pub async fn restart_after_exit(&mut self) {
+    /// Waits for a successful exit, which the caller has requested.
+    pub async fn wait_for_exit(&mut self) {
         let has_succeeded =
             async || matches!(self.child.try_wait(), Ok(Some(status)) if status.success());
         assert!(
             eventually(TIMEOUT, has_succeeded).await,
             "the proxy did not stop cleanly"
         );
+    }
+
+    /// Waits for a successful exit, which the caller has requested, and starts the proxy again.
+    pub async fn restart_after_exit(&mut self) {
+        self.wait_for_exit().await;
         self.child = self.command.spawn().expect("start the proxy");
         self.wait_until_ready().await;
     }

@@ -1,21 +1,20 @@
 //! A standalone mysqld that no Quorate node manages. Every method panics if the operation fails.
 
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use quorate_mysqld::{MysqlInstallation, default_cache, prepare_seed};
+use quorate_mysqld::MysqlInstallation;
 use quorate_types::GtidSet;
 
 use crate::external_tools::mysql;
+use crate::mysqld_process::MysqldProcess;
 use crate::polling::eventually;
 use crate::ports::free_ports;
 use crate::sql::SqlClient;
 
 /// A stock mysqld with GTIDs enabled and no sidecar. Dropping this value kills the server.
 pub struct StandaloneServer {
-    child: Child,
-    installation: MysqlInstallation,
+    process: MysqldProcess,
     pub datadir: PathBuf,
     pub socket: PathBuf,
     pub port: u16,
@@ -36,46 +35,11 @@ impl StandaloneServer {
         datadir: &Path,
         server_id: u32,
     ) -> Self {
-        let seed = prepare_seed(&installation, &default_cache()).await;
-        seed.expect("failed to prepare the seed data directory")
-            .copy_to(datadir)
-            .expect("failed to create the data directory");
         let port = free_ports(1)[0];
         let socket = datadir.with_file_name(format!("alone-{server_id}.sock"));
-        let child = Self::spawn(&installation, datadir, &socket, port, server_id).await;
-        Self {
-            child,
-            installation,
-            datadir: datadir.to_owned(),
-            socket,
-            port,
-            server_id,
-        }
-    }
-
-    /// Spawns mysqld and waits until it accepts connections.
-    async fn spawn(
-        installation: &MysqlInstallation,
-        datadir: &Path,
-        socket: &Path,
-        port: u16,
-        server_id: u32,
-    ) -> Child {
-        let (binary, args) = installation
-            .mysqld
-            .split_first()
-            .expect("the mysqld command line is empty");
-        let mut command = Command::new(binary);
-        command
-            .args(args)
-            .arg("--no-defaults")
-            .args(&installation.options);
-        command.arg("--user=root");
-        let log = std::fs::File::create(socket.with_extension("log"))
-            .expect("failed to create the mysqld log file");
-        let child = command
-            .arg(format!("--datadir={}", datadir.display()))
-            .arg(format!("--socket={}", socket.display()))
+        let mut process = MysqldProcess::prepare(&installation, datadir, &socket, None).await;
+        process
+            .command()
             .arg(format!("--port={port}"))
             .arg(format!("--server-id={server_id}"))
             .args([
@@ -88,32 +52,20 @@ impl StandaloneServer {
                 "--mysqlx=OFF",
                 "--secure-file-priv=NULL",
                 "--innodb-buffer-pool-size=32M",
-            ])
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(log)
-            .spawn()
-            .expect("failed to start mysqld");
-        let is_ready = eventually(Duration::from_secs(60), async || {
-            SqlClient::connect_root(socket).await.is_ok()
-        });
-        assert!(
-            is_ready.await,
-            "timed out waiting for mysqld to accept connections"
-        );
-        child
+            ]);
+        process.start().await;
+        Self {
+            process,
+            datadir: datadir.to_owned(),
+            socket,
+            port,
+            server_id,
+        }
     }
 
     /// Starts the stopped server again, with the same data directory and port.
     pub async fn restart(&mut self) {
-        self.child = Self::spawn(
-            &self.installation,
-            &self.datadir,
-            &self.socket,
-            self.port,
-            self.server_id,
-        )
-        .await;
+        self.process.start().await;
     }
 
     /// Executes a statement as root, in a new session.
@@ -163,9 +115,10 @@ impl StandaloneServer {
     /// `SHUTDOWN`.
     pub async fn stop(&mut self, kill: bool) {
         if kill {
-            self.child.kill().expect("failed to kill mysqld");
+            self.process.child().kill().expect("failed to kill mysqld");
         } else if self
-            .child
+            .process
+            .child()
             .try_wait()
             .expect("failed to poll mysqld")
             .is_none()
@@ -177,13 +130,9 @@ impl StandaloneServer {
                 .await
                 .expect("failed to shut down mysqld");
         }
-        self.child.wait().expect("failed to wait for mysqld");
-    }
-}
-
-impl Drop for StandaloneServer {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        self.process
+            .child()
+            .wait()
+            .expect("failed to wait for mysqld");
     }
 }

@@ -10,9 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use log::InMemoryLog;
 use quorate_mysql_wire::{Connection, ReplicaConnection, ReplicaOptions, RequestedBinlogChecksum};
-use quorate_mysqld::{
-    InstallationSearchOptions, default_cache, find_or_fetch, machine_lock, prepare_seed,
-};
+use quorate_mysqld::{InstallationSearchOptions, default_cache, find_or_fetch, machine_lock};
 use quorate_net::{Endpoint, Net, TokioNet};
 use quorate_replication::{
     BinlogServerOptions, Capture, CaptureMetrics, CaptureOptions, CommittedLog, Feed, FeedMetrics,
@@ -155,10 +153,9 @@ async fn replica_and_mysqlbinlog_read_the_feed() -> Result<()> {
         cache: default_cache(),
     };
     let installation = find_or_fetch(&find, &|text| println!("{text}")).await?;
-    let seed = prepare_seed(&installation, &find.cache).await?;
     let (source, replica) = tokio::join!(
-        StockServer::start(&installation, &seed, 1, SOURCE_OPTIONS),
-        StockServer::start(&installation, &seed, 2, REPLICA_OPTIONS),
+        StockServer::start(&installation, 1, SOURCE_OPTIONS),
+        StockServer::start(&installation, 2, REPLICA_OPTIONS),
     );
     let log = InMemoryLog::new();
     let mut sql = source.connect().await;
