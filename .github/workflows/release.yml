@@ -1,4 +1,4 @@
-# Builds the release files of the selected commit, attaches them to a draft release, and can push the image.
+# Builds and checks the release files of the selected commit, attaches them to a draft release, and can push the image.
 # docs/develop/contributing.md has the steps of a release.
 name: release
 
@@ -14,34 +14,42 @@ permissions:
   contents: read
 
 env:
-  RUSTUP_TOOLCHAIN: "1.90"
+  # The version of the workflow `ci`, because each release of clippy adds lints.
+  RUSTUP_TOOLCHAIN: "1.95"
 
 jobs:
   build:
-    runs-on: ubuntu-24.04
+    # The checks need Debian, micromamba, and root with namespaces and cgroups.
+    runs-on: [self-hosted, linux, x64, debian]
+    timeout-minutes: 720
     outputs:
       version: ${{ steps.build.outputs.version }}
     steps:
       - uses: actions/checkout@v4
         with:
+          fetch-depth: 0
           persist-credentials: false
+          # Keep the packages and the passes of an earlier attempt.
+          clean: false
       - name: Install the tools
         run: |
-          rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --target aarch64-unknown-linux-gnu
-          sudo apt-get update
-          sudo apt-get install --yes rpm binutils-aarch64-linux-gnu
+          rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component llvm-tools,clippy,rustfmt --target aarch64-unknown-linux-gnu
+          apt-get update
+          apt-get install --yes --no-install-recommends rpm binutils-aarch64-linux-gnu gcc-aarch64-linux-gnu libc6-dev-arm64-cross \
+            qemu-user-static podman netavark aardvark-dns containerd runc catatonit iproute2 iptables nftables mmdebstrap \
+            mariadb-client-core binutils curl jq openssl rclone busybox procps systemd python3-venv
           python3 -m venv "$RUNNER_TEMP/zig"
-          "$RUNNER_TEMP/zig/bin/pip" install cargo-zigbuild==0.24.1 ziglang==0.17.1
+          "$RUNNER_TEMP/zig/bin/pip" install cargo-zigbuild==0.24.1 ziglang==0.17.1 pymysql
           echo "$RUNNER_TEMP/zig/bin" >>"$GITHUB_PATH"
-      - name: Build the release files
+      - name: Build and check the release files
         id: build
         run: |
-          crates/quorate/packaging/release
-          echo "version=$(target/x86_64-unknown-linux-gnu/dist/quorate --version | cut -d ' ' -f 2)" >>"$GITHUB_OUTPUT"
+          .ci/release --minutes 700
+          echo "version=$(target/release-checks/x86_64/bin/quorate --version | cut -d ' ' -f 2)" >>"$GITHUB_OUTPUT"
       - uses: actions/upload-artifact@v4
         with:
           name: packages
-          path: target/packages
+          path: target/release-checks/packages
 
   draft-release:
     needs: build

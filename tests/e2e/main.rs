@@ -20,4 +20,7 @@ mod upgrade;
 mod xa;
 
 /// The `quorate` binary under test.
-const BINARY: &str = env!("CARGO_BIN_EXE_quorate-under-test");
+const BINARY: &str = match option_env!("QUORATE_OPTIMIZED_BINARY") {
+    Some(binary) => binary,
+    None => env!("CARGO_BIN_EXE_quorate-under-test"),
+};
