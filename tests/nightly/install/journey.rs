@@ -95,7 +95,7 @@ async fn adopted_wordpress_keeps_exact_rows_through_daily_work() {
     let acked = on_db1(&operator, "grep '^post-\\|^early' acked");
     assert!(acked.lines().count() > 30, "{acked}");
     assert_eq!(stored, acked);
-    on_db1(&operator, "quorate verify");
+    on_db1(&operator, "quorate status --wait 3m; quorate verify");
     operator.network.reboot(DB1).await;
     operator.wait_until(DB1, &behaviour).await;
     operator.finish();

@@ -3,10 +3,11 @@
 use std::fmt::Write;
 use std::path::Path;
 
+use quorate_client::files::hosts::NodeIdHostAndRole;
 use quorate_client::output::shell::{local_path_arg, shell_quote};
 
 use super::ClusterPlan;
-use super::source::instructions::{render_report, render_steps};
+use super::source::instructions::{remind_of_errors, render_report, render_steps};
 
 /// Renders the remaining manual steps. Lines with an indentation of two spaces after an empty one are shell commands.
 pub(super) fn render(out: &Path, plan: &ClusterPlan<'_>) -> String {
@@ -14,7 +15,16 @@ pub(super) fn render(out: &Path, plan: &ClusterPlan<'_>) -> String {
     let mut text = format!("Wrote {dir}, with a directory for each node.\n");
     text.extend(plan.source.map(|(source, _)| render_report(source)));
     text.push_str("\nInstall the package on each machine. Then run on this machine:\n\n");
-    for machine in plan.machines {
+    let is_local = |machine| {
+        plan.source
+            .is_some_and(|(source, _)| source.addresses.is_this_machine(machine))
+    };
+    // The directory's path on its own machine.
+    let path_of = |machine| match is_local(machine) {
+        true => format!("{dir}/{}", NodeIdHostAndRole::dir_name(machine)),
+        false => machine.dir_name(),
+    };
+    for machine in plan.machines.iter().filter(|machine| !is_local(machine)) {
         let from = shell_quote(&format!("{}/{}", local_path_arg(out), machine.dir_name()));
         let to = shell_quote(&format!("{}:", machine.host.bracketed()));
         let _ = writeln!(text, "  scp -r {from} {to}");
@@ -23,12 +33,16 @@ pub(super) fn render(out: &Path, plan: &ClusterPlan<'_>) -> String {
         return text;
     };
     for machine in others {
-        let (host, name) = (&machine.host, machine.dir_name());
+        let (host, name) = (&machine.host, path_of(machine));
         let _ = write!(text, "\nOn {host}:\n\n  sudo quorate install {name}\n");
     }
     let host = &first.host;
     let _ = match plan.source {
-        Some((source, file)) => write!(text, "{}", render_steps(source, file, first, &dir)),
+        Some((source, file)) => write!(
+            text,
+            "{}",
+            render_steps(source, (file, &dir), first, &path_of(first))
+        ),
         None => write!(
             text,
             "\nOn {host}, bootstrap the cluster, and create an account for an application:\n\n  \
@@ -48,6 +62,7 @@ pub(super) fn render(out: &Path, plan: &ClusterPlan<'_>) -> String {
         "\nKeep {dir} private: ca-key.pem can sign new certificates, and admin.pem grants \
          administrative access to the cluster.\n"
     );
+    text.extend(plan.source.and_then(|(source, _)| remind_of_errors(source)));
     text
 }
 

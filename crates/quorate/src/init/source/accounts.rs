@@ -191,7 +191,8 @@ impl AccountReview {
     ) -> anyhow::Result<String> {
         let Some(subnet) = covering_subnet(accounts, addresses).await else {
             return Ok(format!(
-                "no IPv4 subnet is known to contain its clients and all nodes. Create an account for such a subnet, or for \
+                "no IPv4 subnet is known to contain its clients and all nodes. Run this command on the server's machine, where the nodes' \
+                 names must resolve, or create an account for such a subnet, or for \
                  the clients' addresses and {TRANSPARENT}"
             ));
         };

@@ -17,6 +17,8 @@ pub(in crate::init) struct MachineAddresses {
     pub(super) source: Option<Ipv4Addr>,
     /// The node on the existing server's machine, if there is one.
     pub(in crate::init) source_node: Option<u64>,
+    /// The addresses of the machine that runs the command.
+    own: Vec<IpAddr>,
 }
 
 pub(super) async fn resolve(host: &str) -> Option<Ipv4Addr> {
@@ -87,7 +89,18 @@ impl MachineAddresses {
                 .or(source),
             nodes,
             source_node,
+            own: TokioNet.interface_addresses(),
         }
+    }
+
+    pub(in crate::init) fn is_this_machine(&self, machine: &NodeIdHostAndRole) -> bool {
+        self.nodes
+            .get(&machine.id)
+            .is_some_and(|&it| self.own.contains(&it.into()))
+    }
+
+    pub(super) fn is_source_local(&self) -> bool {
+        self.source.is_some_and(|it| self.own.contains(&it.into()))
     }
 
     /// Returns a node's address if it is known, and otherwise its name.

@@ -56,12 +56,23 @@ pub(in crate::init) fn render_report(source: &SourceServer) -> String {
     text.replace(|c: char| c.is_control() && c != '\n', " ")
 }
 
-/// Renders the steps from the server to a cluster whose other nodes are waiting. `dir` is the quoted cluster directory.
+pub(in crate::init) fn remind_of_errors(source: &SourceServer) -> Option<&'static str> {
+    let has_errors = source
+        .problems
+        .iter()
+        .any(|it| it.severity == Severity::Blocking);
+    has_errors.then_some(
+        "\nFix the errors in the report above first. The cluster does not start with them.\n",
+    )
+}
+
+/// Renders the steps from the server to a cluster whose other nodes are waiting. `dir` is the quoted cluster directory, and
+/// `name` that of the first node on its machine.
 pub(in crate::init) fn render_steps(
     source: &SourceServer,
-    file: &Path,
+    (file, dir): (&Path, &str),
     first: &NodeIdHostAndRole,
-    dir: &str,
+    name: &str,
 ) -> String {
     let mut text = String::new();
     if !source.account_sql.is_empty() {
@@ -71,12 +82,17 @@ pub(in crate::init) fn render_steps(
              mysql -u root -p < {dir}/{ACCOUNTS_FILE}\n"
         );
     }
-    append_move(&mut text, source, first);
-    append_live_migration(&mut text, source, (file, dir), first);
+    append_move(&mut text, source, first, name);
+    append_live_migration(&mut text, source, (file, dir), first, name);
+    let proxy = match source.addresses.is_source_local() {
+        true => format!("Run:\n\n  sudo quorate install {dir}/proxy-{LOCAL_PROXY}"),
+        false => format!(
+            "Copy {dir}/proxy-{LOCAL_PROXY} there, and run:\n\n  sudo quorate install proxy-{LOCAL_PROXY}"
+        ),
+    };
     let _ = write!(
         text,
-        "\nOnce the old server has stopped, the applications on its machine keep {} through a proxy.\n\
-         Copy {dir}/proxy-{LOCAL_PROXY} there, and run:\n\n  sudo quorate install proxy-{LOCAL_PROXY}\n",
+        "\nOnce the old server has stopped, the applications on its machine keep {} through a proxy.\n{proxy}\n",
         source.local_addresses().join(" and ")
     );
     if let Some(port) = source.remote_port() {
@@ -88,8 +104,8 @@ pub(in crate::init) fn render_steps(
     text
 }
 
-fn append_move(text: &mut String, source: &SourceServer, first: &NodeIdHostAndRole) {
-    let (host, name) = (&first.host, first.dir_name());
+fn append_move(text: &mut String, source: &SourceServer, first: &NodeIdHostAndRole, name: &str) {
+    let host = &first.host;
     let is_on_first = source.addresses.source_node == Some(first.id);
     let copy = |from: &str, to: &str| match is_on_first {
         true => format!("sudo cp -aT {} {to}", shell_quote(from)),
@@ -127,6 +143,7 @@ fn append_live_migration(
     source: &SourceServer,
     (file, dir): (&Path, &str),
     first: &NodeIdHostAndRole,
+    name: &str,
 ) {
     text.push_str("\nOr migrate without downtime.");
     if source.server.variable("gtid_mode") != "ON" {
@@ -138,7 +155,7 @@ fn append_live_migration(
             "\nUntil the old server has stopped, change port {port} to 7010 in node-{node}/node.toml."
         );
     }
-    let (host, name) = (&first.host, first.dir_name());
+    let host = &first.host;
     let file = shell_quote(&file.display().to_string());
     let _ = write!(
         text,
