@@ -160,6 +160,8 @@ async fn object_exists(conn: &mut CopyConnection, name: &SchemaObjectName) -> an
     }
 }
 
+const SPECIFIC_ACCESS_DENIED: u16 = 1227;
+
 /// Creates a dropped table, and its database if that was dropped too.
 async fn create(
     restored: &mut CopyConnection,
@@ -177,6 +179,11 @@ async fn create(
     let checks = !options.skip_foreign_key_checks;
     live.set(&format!("lock_wait_timeout=1, foreign_key_checks={checks}"))
         .await?;
+    // Strict mode refuses some definitions that existed. An account without the privilege can still create all others.
+    match live.set("innodb_strict_mode=0").await {
+        Err(error) if error.has_code(&[SPECIFIC_ACCESS_DENIED]) => {}
+        result => result?,
+    }
     for name in [schema, table] {
         if !object_exists(&mut live, &name).await? {
             let definition = SchemaObjectDefinition::read_for_creation(restored, name).await?;
