@@ -25,6 +25,8 @@ const LONG_TXN_STATEMENTS: u32 = 3000;
 const EXPECTED_WARNINGS: &[&str] = &[
     // The node warns that an account with all privileges can bypass the Raft log.
     "'admin'@'%'",
+    // One of the account statements creates it, and it cannot log in through the ports.
+    "'kinds_c'@'localhost'",
 ];
 
 async fn connect_as_admin(port: u16) -> SqlClient {
