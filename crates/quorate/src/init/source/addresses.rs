@@ -18,7 +18,7 @@ pub(in crate::init) struct MachineAddresses {
     /// The node on the existing server's machine, if there is one.
     pub(in crate::init) source_node: Option<u64>,
     /// The addresses of the machine that runs the command.
-    own: Vec<IpAddr>,
+    pub(super) own: Vec<IpAddr>,
 }
 
 pub(super) async fn resolve(host: &str) -> Option<Ipv4Addr> {
