@@ -274,7 +274,8 @@ fn validation_query(lower: &str) -> Option<StatementResponse> {
     }
     let empty_tables = [
         "information_schema.user_privileges",
-        "from mysql.user where account_locked",
+        "from mysql.user u where account_locked",
+        "events_errors_summary_global_by_error",
         "from mysql.user where plugin",
         "information_schema.schemata",
         "information_schema.tables",

@@ -65,10 +65,8 @@ async fn preflight_warns_about_host_restricted_accounts() {
     assert_eq!(warnings(&mut root).await, []);
 
     assert_eq!(try_host(&fixture, &mut root, "%").await, (true, None));
-    assert_eq!(
-        try_host(&fixture, &mut root, "localhost").await,
-        (false, None)
-    );
+    let (logged_in, advice) = try_host(&fixture, &mut root, "localhost").await;
+    assert!(!logged_in && advice.is_some());
     let (_, open) = try_host(&fixture, &mut root, LOOPBACK_HOSTS[0]).await;
     let (_, unreachable) = try_host(&fixture, &mut root, OTHER_HOSTS[0]).await;
     assert!(open.is_some() && unreachable.is_some() && open != unreachable);
