@@ -135,6 +135,15 @@ impl<'a> QueryEvent<'a> {
         Some(u16::from_le_bytes(*self.charset?.first_chunk()?))
     }
 
+    /// Returns the text of the statement if the client's character set is `utf8mb3` or `utf8mb4`, like that of names.
+    pub(crate) fn utf8_text(&self) -> Option<&'a str> {
+        let is_utf8 = matches!(
+            self.client_collation()?,
+            33 | 45 | 46 | 76 | 83 | 192..=215 | 223..=247 | 255..=323
+        );
+        std::str::from_utf8(self.text).ok().filter(|_| is_utf8)
+    }
+
     /// Parses the status variables that this crate needs. Each variable is a code followed by a
     /// value whose length depends on the code.
     fn parse_status_variables(&mut self, variables: &'a [u8]) -> Result<(), EventError> {
