@@ -80,7 +80,7 @@ pub struct TimedChecksum {
     pub duration: Duration,
 }
 
-/// What a snapshot shows of a table.
+/// The contents of a table in a snapshot.
 enum TableContents {
     Missing,
     /// The table has only virtual columns.

@@ -283,7 +283,7 @@ mod tests {
 
     #[test]
     fn log_file_needs_write_access() {
-        // Permissions do not restrict root, so the test runs again as nobody.
+        // Permissions do not restrict root, so the test runs again as the user `nobody`.
         if geteuid().is_root() {
             let mut test = std::process::Command::new("/proc/self/exe");
             test.arg("check::paths::tests::log_file_needs_write_access")
