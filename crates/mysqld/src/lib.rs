@@ -110,7 +110,6 @@ pub use session::source_channel::{
 pub use session::stored_programs::StoredProgramNames;
 pub use session::suspect_tables::PossiblyDivergedTables;
 pub use session::table_readers::TableReader;
-pub use session::unlogged_settings::is_unlogged_setting;
 pub use session::verify::{BaseTable, KeyRange, TableName};
 pub use session::xa_deadlock::XaDeadlock;
 pub use settings::history::{
@@ -125,6 +124,7 @@ pub use settings::shared::{
     is_shareable_setting, is_shared_setting, linked_settings, setting_for_apply_error,
     with_replica_overrides,
 };
+pub use settings::unlogged::{affects_expressions, is_session_scoped, is_unlogged_setting};
 pub use settings::{
     MysqldSettings, SettingViolation, default_parallel_workers, validate_variables,
 };

@@ -10,6 +10,7 @@ pub(crate) mod option_values;
 pub(crate) mod options;
 pub(crate) mod rules;
 pub(crate) mod shared;
+pub(crate) mod unlogged;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;

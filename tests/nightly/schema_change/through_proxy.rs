@@ -7,6 +7,7 @@ mod late_refusal;
 mod optimize;
 mod standalone;
 mod statements;
+mod timestamps;
 
 use std::time::Duration;
 

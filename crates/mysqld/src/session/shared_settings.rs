@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use crate::session::admin::{AdminSession, AdminSessionError, quote};
-use crate::session::unlogged_settings::{STOPWORD_SETTINGS, is_session_scoped};
 use crate::settings::MysqldSettings;
 use crate::settings::option_values::{as_variable_value, option_value};
 use crate::settings::options::OptionName;
 use crate::settings::shared::{
     SharedSettings, is_replica_override, is_shareable_setting, linked_settings,
 };
+use crate::settings::unlogged::{STOPWORD_SETTINGS, affects_expressions, is_session_scoped};
 
 impl AdminSession {
     /// Applies the cluster's shared settings before the server accepts clients or starts to
@@ -76,8 +76,7 @@ impl AdminSession {
         &mut self,
         changed: impl IntoIterator<Item = &'a String>,
     ) -> Result<(), AdminSessionError> {
-        let affects_expressions = changed.into_iter().any(|name| is_session_scoped(name));
-        match affects_expressions {
+        match changed.into_iter().any(|name| affects_expressions(name)) {
             true => self.flush_generated_column_tables().await,
             false => Ok(()),
         }

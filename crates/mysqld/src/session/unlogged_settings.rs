@@ -1,76 +1,72 @@
-//! Settings that affect the result of a statement but are not recorded in the binlog, such as
-//! `div_precision_increment`.
+//! Reads the values of the unlogged settings on the primary, and makes a replica's applier use them.
 //!
-//! A replica must execute DDL with the values that the primary's session had (protocol 4.11). This
-//! module reads those values on the primary, and makes a replica's applier use them.
+//! A replica must execute DDL with the values that the primary's session had (protocol 4.11).
 
 use quorate_mysql_wire::{Row, ServerError};
+use quorate_types::Gtid;
 
 use crate::session::admin::{AdminSession, AdminSessionError, comma_list, quote};
 use crate::session::verify::TableName;
 use crate::settings::shared::SharedSettings;
-
-/// The unlogged settings with session scope. An applier keeps the values that it had when it
-/// started.
-const SESSION_SCOPED: [&str; 4] = [
-    "block_encryption_mode",
-    "default_week_format",
-    "div_precision_increment",
-    "max_points_in_geometry",
-];
-/// Session settings that choose the stopwords of a new full-text index. A thread copies InnoDB's settings from the global
-/// values when it first uses one, so the global values must stay in place until the applier has executed the statement.
-pub(crate) const STOPWORD_SETTINGS: [&str; 2] =
-    ["innodb_ft_enable_stopword", "innodb_ft_user_stopword_table"];
-/// The unlogged settings whose global value at execution time applies.
-const GLOBAL_SCOPED: [&str; 8] = [
-    "automatic_sp_privileges",
-    "innodb_default_row_format",
-    "innodb_file_per_table",
-    "innodb_ft_server_stopword_table",
-    "mandatory_roles",
-    "partial_revokes",
-    "password_history",
-    "password_reuse_interval",
-];
+use crate::settings::unlogged::{
+    GLOBAL_SCOPED, SESSION_SCOPED, STOPWORD_SETTINGS, is_session_scoped, is_unlogged_setting,
+};
 
 /// The boolean settings, which `SHOW VARIABLES` prints as `ON` or `OFF`, but `SELECT` returns as 1
 /// or 0.
-const BOOLEAN_SETTINGS: [&str; 4] = [
+const BOOLEAN_SETTINGS: [&str; 5] = [
     "automatic_sp_privileges",
+    "explicit_defaults_for_timestamp",
     "innodb_file_per_table",
     "innodb_ft_enable_stopword",
     "partial_revokes",
 ];
 
-/// Returns whether `name` is an unlogged session setting, for which the applier must restart to
-/// pick up a new value.
-pub(crate) fn is_session_scoped(name: &str) -> bool {
-    SESSION_SCOPED.contains(&name)
-}
-
-/// Returns whether the setting `name` can change the result of a statement without being recorded
-/// in the binlog.
-#[must_use]
-pub fn is_unlogged_setting(name: &str) -> bool {
-    is_session_scoped(name) || GLOBAL_SCOPED.contains(&name)
-}
-
 /// The SQL condition that selects the applier's threads in `performance_schema.threads`.
 const APPLIER_THREADS: &str = "NAME IN ('thread/sql/replica_sql', 'thread/sql/replica_worker')";
 
+/// Returns the connection id that `owned`, a value of `gtid_owned`, gives for `gtid`.
+///
+/// The format is `UUID[:TAG]:NUMBER#OWNER:NUMBER#OWNER…`. The next UUID follows without a separator.
+fn find_owner(owned: &str, gtid: Gtid) -> Option<u32> {
+    const UUID_LEN: usize = 36;
+    let (mut source, wanted) = (String::new(), gtid.to_string());
+    for field in owned.split(':') {
+        let (field, next_uuid) = match field.len().checked_sub(UUID_LEN) {
+            Some(at) => field.split_at_checked(at)?,
+            None => (field, ""),
+        };
+        match field.split_once('#') {
+            Some((number, owner)) if format!("{source}:{number}") == wanted => {
+                return owner.parse().ok();
+            }
+            Some(_) => {}
+            None => source = format!("{source}:{field}"),
+        }
+        if !next_uuid.is_empty() {
+            next_uuid.clone_into(&mut source);
+        }
+    }
+    None
+}
+
 impl AdminSession {
-    /// Returns the unlogged settings of the client session with connection id `client`. Falls back
+    /// Returns the unlogged settings of the session that waits to commit `statement`. Falls back
     /// to the values in `defaults` if the session has ended or the server does not report them.
-    pub async fn client_session_settings(
+    ///
+    /// The connection id in the binlog would not identify the session of an online schema change, an applier or a replayed binlog.
+    pub async fn committing_session_settings(
         &mut self,
-        client: u32,
+        statement: Gtid,
         defaults: &SharedSettings,
     ) -> Result<SharedSettings, AdminSessionError> {
         let mut all = defaults.clone();
-        let thread = format!("PROCESSLIST_ID = {client}");
-        let names = [&SESSION_SCOPED[..], &STOPWORD_SETTINGS].concat();
-        all.extend(self.read_thread_values(&thread, &names).await?);
+        let owned = self.global_variable("gtid_owned").await?;
+        if let Some(connection) = owned.and_then(|owned| find_owner(&owned, statement)) {
+            let thread = format!("PROCESSLIST_ID = {connection}");
+            let names = [&SESSION_SCOPED[..], &STOPWORD_SETTINGS].concat();
+            all.extend(self.read_thread_values(&thread, &names).await?);
+        }
         Ok(all)
     }
 
@@ -84,8 +80,10 @@ impl AdminSession {
     /// applier is running.
     pub async fn applier_settings(&mut self) -> Result<SharedSettings, AdminSessionError> {
         let mut all = self.read_global_values(&SESSION_SCOPED).await?;
+        // A worker may have a value from the binlog instead.
+        let coordinator = "NAME = 'thread/sql/replica_sql'";
         all.extend(
-            self.read_thread_values(APPLIER_THREADS, &SESSION_SCOPED)
+            self.read_thread_values(coordinator, &SESSION_SCOPED)
                 .await?,
         );
         Ok(all)
@@ -276,5 +274,24 @@ impl AdminSession {
         // An unset stopword table is `NULL`.
         let parse_row = |row: &Row| Some((row.text(0)?, row.text(1).unwrap_or_default()));
         self.collect_rows(action, &sql, parse_row).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finds_owner_among_several_sources() {
+        let first = "11111111-1111-1111-1111-111111111111";
+        let second = "22222222-2222-2222-2222-222222222222";
+        let owned = format!("{first}:5#12:57#13{first}:nightly:5#14{second}:5#15");
+        let owner = |gtid: String| find_owner(&owned, gtid.parse().unwrap());
+        assert_eq!(owner(format!("{first}:5")), Some(12));
+        assert_eq!(owner(format!("{first}:57")), Some(13));
+        assert_eq!(owner(format!("{first}:nightly:5")), Some(14));
+        assert_eq!(owner(format!("{second}:5")), Some(15));
+        assert_eq!(owner(format!("{second}:57")), None);
+        assert_eq!(find_owner("", format!("{first}:5").parse().unwrap()), None);
     }
 }

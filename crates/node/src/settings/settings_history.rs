@@ -78,17 +78,19 @@ pub(super) async fn record_changes(
 }
 
 /// Records that the primary executed `statement` with `settings`, while a new session would have
-/// `defaults`. The other nodes must receive the history before the statement can be accepted.
+/// `defaults`. Returns whether the statement needs an applier barrier. The other nodes must then receive the history before
+/// the statement can be accepted.
 pub(super) fn record_statement(
     context: &Arc<NodeContext>,
     statement: Gtid,
     settings: &SharedSettings,
     defaults: &SharedSettings,
-) {
+) -> bool {
     let at_us = context.clock.wall_ms() * 1000;
     let mut history = SettingsHistory::clone(&context.shared.settings_history.borrow());
-    history.record_statement((statement, at_us), settings.clone(), defaults);
+    let needs_barrier = history.record_statement((statement, at_us), settings.clone(), defaults);
     store(context, history);
+    needs_barrier
 }
 
 /// Publishes `history`, and saves it to disk if it changed.

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_binlog::{HIDDEN_COPY_THREAD_ID, TableDdlStatementInfo, origin_of_statement};
-use quorate_mysqld::{AdminSession, Host, SharedSettings};
+use quorate_binlog::{TableDdlStatementInfo, origin_of_statement};
+use quorate_mysqld::{AdminSession, Host, SharedSettings, affects_expressions, is_session_scoped};
 use quorate_net::Net;
 use quorate_schema_change::AlterRequestHandler;
 use quorate_types::{Gtid, NodeId, Role, error_chain};
@@ -46,21 +46,16 @@ const NOT_READY_BACKOFF: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StatementBasedTransaction {
     gtid: Gtid,
-    /// The client's connection id, for table DDL only: other statements do not depend on session settings.
-    client: Option<u32>,
+    /// Set for table DDL. Other statements do not depend on session settings.
     ddl: Option<TableDdlStatementInfo>,
 }
 
 impl StatementBasedTransaction {
     /// Returns `None` for a transaction with row events.
     pub(crate) fn from_events(gtid: Gtid, events: &[u8]) -> Option<Self> {
-        let origin = origin_of_statement(events)?;
+        origin_of_statement(events)?;
         let ddl = TableDdlStatementInfo::from_events(events);
-        // The session of an online schema change has the default settings, and does not log its real id.
-        let client = origin
-            .connection
-            .filter(|id| ddl.is_some() && *id != HIDDEN_COPY_THREAD_ID);
-        Some(Self { gtid, client, ddl })
+        Some(Self { gtid, ddl })
     }
 }
 
@@ -136,13 +131,13 @@ impl<N: Net, H: Host> StatementSettingsSender<N, H> {
     /// defaults of a new session. Returns when each replica is ready or has failed, or after a
     /// timeout.
     pub(crate) async fn send(self: Arc<Self>, statement: StatementBasedTransaction) {
-        let StatementBasedTransaction { gtid, client, ddl } = statement;
+        let StatementBasedTransaction { gtid, ddl } = statement;
         let runtime = self.runtime.clone();
         if let Some(ddl) = ddl.filter(|ddl| ddl.adds_foreign_key) {
             runtime.spawn(load_new_foreign_keys(self.server.clone(), gtid, ddl));
         }
         let task = runtime.spawn(timeout(SYNC_TIMEOUT, async move {
-            if let Err(error) = self.sync_statement(gtid, client).await {
+            if let Err(error) = self.sync_statement(gtid, ddl.is_some()).await {
                 let error = error_chain(&error);
                 tracing::info!(%gtid, error, "failed to read the session settings of a statement; replicas use their defaults");
             }
@@ -153,22 +148,23 @@ impl<N: Net, H: Host> StatementSettingsSender<N, H> {
     async fn sync_statement(
         &self,
         statement: Gtid,
-        client: Option<u32>,
+        is_table_ddl: bool,
     ) -> Result<(), ReadSettingsError> {
-        // A statement from an external source carries a connection id of that server, and the local
-        // applier uses the defaults.
-        let client = client.filter(|_| !self.server.writability.has_other_writer());
+        let ddl = is_table_ddl.then_some(statement);
         let mut state = self.state.lock().await;
         let cached = state.session.take();
-        let result = timeout(READ_SETTINGS_TIMEOUT, self.read_settings(cached, client)).await;
+        let result = timeout(READ_SETTINGS_TIMEOUT, self.read_settings(cached, ddl)).await;
         let (session, settings, defaults) = result.map_err(|_| ReadSettingsError::Timeout)??;
         state.session = Some(session);
-        settings_history::record_statement(&self.context, statement, &settings, &defaults);
-        let previous = state.previous.replace(statement);
         // Each node finds this session's settings in the history when its feed reaches the
         // statement.
-        let is_default = settings == defaults;
-        if !is_default {
+        let is_default =
+            !settings_history::record_statement(&self.context, statement, &settings, &defaults);
+        let previous = state.previous.replace(statement);
+        let is_own = |(name, value): (&String, &String)| {
+            affects_expressions(name) && defaults.get(name) != Some(value)
+        };
+        if settings.iter().any(is_own) {
             tokio::spawn(close_tables_after(self.server.clone(), statement));
         }
         if defaults.is_empty() || is_default && state.last_defaults.as_ref() == Some(&defaults) {
@@ -195,19 +191,20 @@ impl<N: Net, H: Host> StatementSettingsSender<N, H> {
         Ok(())
     }
 
-    /// Returns the control session, the settings of the client's session, and the default settings
+    /// Returns the control session, the settings of the session that commits `ddl`, and the default settings
     /// of a new session.
     async fn read_settings(
         &self,
         cached: Option<AdminSession>,
-        client: Option<u32>,
+        ddl: Option<Gtid>,
     ) -> Result<(AdminSession, SharedSettings, SharedSettings), ServerAccessError> {
         let mut session = self.server.reuse_or_connect(cached).await?;
         let defaults = session.new_session_settings().await?;
-        let settings = match client {
-            Some(client) => session.client_session_settings(client, &defaults).await?,
-            None => defaults.clone(),
-        };
+        let mut settings = defaults.clone();
+        match ddl {
+            Some(ddl) => settings = session.committing_session_settings(ddl, &defaults).await?,
+            None => settings.retain(|name, _| !is_session_scoped(name)),
+        }
         Ok((session, settings, defaults))
     }
 

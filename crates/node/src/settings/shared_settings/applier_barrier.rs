@@ -28,6 +28,8 @@ pub(super) struct BarrierExecutor {
     /// The server's own stopword settings, while those of one statement's session may override them.
     /// Otherwise empty.
     saved_stopwords: SharedSettings,
+    /// The settings that statements have overridden, and with which the applier may have opened tables.
+    overridden: BTreeSet<String>,
 }
 
 impl BarrierExecutor {
@@ -111,7 +113,8 @@ impl BarrierExecutor {
                 self.restore_defaults(session, needs_applier).await?;
                 // This searches the columns of all tables, for which no job must wait.
                 drop(between_jobs);
-                session.flush_generated_column_tables().await?;
+                session.refresh_generated_columns(&self.overridden).await?;
+                self.overridden.clear();
                 self.applier_defaults.clear();
             }
         }
@@ -127,6 +130,7 @@ impl BarrierExecutor {
             defaults.extend(statement.clone());
             defaults
         };
+        self.overridden.extend(statement.keys().cloned());
         if self.saved_stopwords.is_empty() {
             self.saved_stopwords = session.stopword_settings().await?;
         }
