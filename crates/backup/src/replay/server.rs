@@ -344,7 +344,7 @@ async fn apply_shared_settings(
     session: &mut AdminSession,
     cluster: &SharedSettings,
 ) -> anyhow::Result<()> {
-    let current = session.global_variables().await?;
+    let (current, mut changed) = (session.global_variables().await?, Vec::new());
     for (name, value) in with_replica_overrides(cluster) {
         let is_missing = is_shared_setting(&name) && current.get(&name) != Some(&value);
         if !is_missing || !affects_apply(&name) {
@@ -358,8 +358,10 @@ async fn apply_shared_settings(
             ),
             set => set?,
         }
+        changed.push(name);
     }
-    Ok(())
+    // The tables that earlier stages left open would still compute their stored columns with the old values.
+    Ok(session.refresh_generated_columns(&changed).await?)
 }
 
 /// Keeps the time zone and the shared settings that differ from `defaults`, the values of a freshly
