@@ -12,6 +12,8 @@ use crate::load::StatementOutcome;
 /// Maximum number of statements per object that a violation report lists.
 const MAX_REPORTED_STATEMENTS: usize = 12;
 
+pub(crate) const FILE_NAME: &str = "statements.log";
+
 /// Writes every statement to `statements.log`, next to the nodes' directories. Statements that may
 /// change object definitions are also kept in memory.
 pub(crate) struct StatementLog {
@@ -29,7 +31,7 @@ impl StatementLog {
     /// # Panics
     /// Panics if the file cannot be created.
     pub(crate) fn new(dir: &Path) -> Self {
-        let file = File::create(dir.join("statements.log"));
+        let file = File::create(dir.join(FILE_NAME));
         Self {
             started_at: Instant::now(),
             file: file.expect("failed to create statements.log"),
