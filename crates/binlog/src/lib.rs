@@ -92,4 +92,6 @@ pub use tail::{
     BinlogTailRepairPlan, BinlogTailRepairPlanner, BinlogTailToTruncate, BinlogTailTransaction,
     UnrepairableBinlogReason, plan_tail,
 };
-pub use view_ddl::{origin_of_statement, stored_program_ddl_text, view_ddl_text};
+pub use view_ddl::{
+    is_standalone_statement, origin_of_statement, stored_program_ddl_text, view_ddl_text,
+};

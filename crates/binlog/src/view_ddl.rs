@@ -49,6 +49,12 @@ pub fn origin_of_statement(events: &[u8]) -> Option<CommitTimeAndConnectionId> {
     CommitTimeAndConnectionId::parse(events, ChecksumAlgorithm::Crc32).ok()
 }
 
+/// Returns whether the transaction is one statement, which every server executes itself.
+#[must_use]
+pub fn is_standalone_statement(events: &[u8]) -> bool {
+    standalone_statement(events).is_some()
+}
+
 /// Returns the transaction's statement if it is a standalone statement.
 pub(crate) fn standalone_statement(events: &[u8]) -> Option<QueryEvent<'_>> {
     let mut rest = events;

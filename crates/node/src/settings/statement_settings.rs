@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
-use quorate_binlog::{TableDdlStatementInfo, origin_of_statement};
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use quorate_binlog::{TableDdlStatementInfo, is_standalone_statement};
 use quorate_mysqld::{AdminSession, Host, SharedSettings, affects_expressions, is_session_scoped};
 use quorate_net::Net;
 use quorate_schema_change::AlterRequestHandler;
@@ -53,9 +53,10 @@ pub(crate) struct StatementBasedTransaction {
 impl StatementBasedTransaction {
     /// Returns `None` for a transaction with row events.
     pub(crate) fn from_events(gtid: Gtid, events: &[u8]) -> Option<Self> {
-        origin_of_statement(events)?;
-        let ddl = TableDdlStatementInfo::from_events(events);
-        Some(Self { gtid, ddl })
+        is_standalone_statement(events).then(|| Self {
+            gtid,
+            ddl: TableDdlStatementInfo::from_events(events),
+        })
     }
 }
 
@@ -158,8 +159,8 @@ impl<N: Net, H: Host> StatementSettingsSender<N, H> {
         state.session = Some(session);
         // Each node finds this session's settings in the history when its feed reaches the
         // statement.
-        let is_default =
-            !settings_history::record_statement(&self.context, statement, &settings, &defaults);
+        let needs_barrier =
+            settings_history::record_statement(&self.context, statement, &settings, &defaults);
         let previous = state.previous.replace(statement);
         let is_own = |(name, value): (&String, &String)| {
             affects_expressions(name) && defaults.get(name) != Some(value)
@@ -167,24 +168,35 @@ impl<N: Net, H: Host> StatementSettingsSender<N, H> {
         if settings.iter().any(is_own) {
             tokio::spawn(close_tables_after(self.server.clone(), statement));
         }
-        if defaults.is_empty() || is_default && state.last_defaults.as_ref() == Some(&defaults) {
+        if defaults.is_empty() || !needs_barrier && state.last_defaults.as_ref() == Some(&defaults)
+        {
             return Ok(());
         }
         state.last_defaults = None;
+        // A node that misses the history would execute the statement without its barrier, so none is skipped then.
+        // A silent one is no longer listed as a replica after `REPORT_AGE_MAX`.
         state
             .not_ready
-            .retain(|_, since| is_default && since.elapsed() < NOT_READY_BACKOFF);
-        let targets = self.replicas().into_iter();
-        let targets = targets.filter(|node| !state.not_ready.contains_key(node));
+            .retain(|_, since| !needs_barrier && since.elapsed() < NOT_READY_BACKOFF);
+        let mut targets = self.replicas();
+        targets.retain(|node| !state.not_ready.contains_key(node));
+        // The timeout may cancel the wait, so each node counts as not ready until it has responded.
+        let now = Instant::now();
+        state
+            .not_ready
+            .extend(targets.iter().map(|node| (*node, now)));
         let history = self.context.shared.settings_history.borrow().clone();
         let request = execute_with_request(&defaults, &history, previous);
-        let responses =
-            join_all(targets.map(|node| self.send_request(node, request.clone()))).await;
-        for (node, response) in responses {
-            if let Err(status) = response {
-                tracing::debug!(%node, error = status.message(), "replica may execute a statement \
-                     with different settings than the primary");
-                state.not_ready.insert(node, Instant::now());
+        let send = |node| self.send_request(node, request.clone());
+        let mut responses: FuturesUnordered<_> = targets.into_iter().map(send).collect();
+        while let Some((node, response)) = responses.next().await {
+            match response {
+                Ok(_) => drop(state.not_ready.remove(&node)),
+                Err(status) => tracing::debug!(
+                    %node,
+                    error = status.message(),
+                    "replica may execute a statement with different settings than the primary"
+                ),
             }
         }
         state.last_defaults = state.not_ready.is_empty().then_some(defaults);

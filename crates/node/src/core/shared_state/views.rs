@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorate_binlog::{origin_of_statement, stored_program_ddl_text, view_ddl_text};
+use quorate_binlog::{is_standalone_statement, stored_program_ddl_text, view_ddl_text};
 use quorate_proxy::{ServerDependentViewNames, ViewDefinition};
 use quorate_types::{Gtid, GtidSet};
 use tokio::sync::watch;
@@ -41,7 +41,7 @@ impl SqlViewCache {
     /// Records any view or routine that a transaction creates. Must be called before mysqld
     /// receives the transaction.
     pub(crate) fn record_transaction(&self, gtid: Gtid, events: &[u8]) {
-        if origin_of_statement(events).is_some() {
+        if is_standalone_statement(events) {
             self.accounts.record(gtid);
         }
         let (view, routine) = (view_ddl_text(events), stored_program_ddl_text(events));

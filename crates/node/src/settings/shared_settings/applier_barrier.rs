@@ -28,7 +28,7 @@ pub(super) struct BarrierExecutor {
     /// The server's own stopword settings, while those of one statement's session may override them.
     /// Otherwise empty.
     saved_stopwords: SharedSettings,
-    /// The settings that statements have overridden, and with which the applier may have opened tables.
+    /// The settings to which statements gave unusual values, and with which the applier may have opened tables.
     overridden: BTreeSet<String>,
 }
 
@@ -130,7 +130,6 @@ impl BarrierExecutor {
             defaults.extend(statement.clone());
             defaults
         };
-        self.overridden.extend(statement.keys().cloned());
         if self.saved_stopwords.is_empty() {
             self.saved_stopwords = session.stopword_settings().await?;
         }
@@ -141,6 +140,11 @@ impl BarrierExecutor {
         }
         let settings = with_statement(self.applier_defaults.clone());
         let regular = session.new_session_settings().await?;
+        for usual in [&self.applier_defaults, &regular] {
+            let differs = |(name, value): &(&String, &String)| usual.get(*name) != Some(*value);
+            let names = statement.iter().filter(differs).map(|(name, _)| name);
+            self.overridden.extend(names.cloned());
+        }
         session.set_applier_settings(&settings, &regular).await
     }
 
