@@ -139,6 +139,8 @@ pub(crate) struct FaultInjector {
     pub(crate) log_disks: BTreeMap<NodeId, SmallDisk>,
     /// The time and kind of each fault that took down a primary.
     pub(crate) primary_faults: Vec<(Instant, FaultKind)>,
+    /// The time and kind of every fault.
+    pub(crate) all_faults: Vec<(Instant, FaultKind)>,
     pub(crate) images: DiskImages,
     /// Number of times that a node was restored from a disk image.
     pub(crate) image_restores: u64,
@@ -163,6 +165,7 @@ impl FaultInjector {
             mysqld_got_sigterm: false,
             log_disks: BTreeMap::new(),
             primary_faults: Vec::new(),
+            all_faults: Vec::new(),
             images: DiskImages::default(),
             image_restores: 0,
             kills_during_lock_wait: 0,
@@ -455,6 +458,7 @@ impl FaultInjector {
             "{kind:?} on node {node}{role}, peer {peer}{status}"
         ));
         *self.counts.entry(kind).or_default() += 1;
+        self.all_faults.push((Instant::now(), kind));
         if matches!(kind, FaultKind::WipeData | FaultKind::WipeNode) {
             self.clone_causes.lost_data.insert(node);
         }

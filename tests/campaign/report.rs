@@ -19,6 +19,13 @@ impl ChaosTest {
                 let at_s = (*injected_at - self.faults.started_at).as_secs_f64();
                 let time = jiff::Timestamp::now() - injected_at.elapsed();
                 println!("long pause: {pause:.1?} after {kind:?} at {at_s:.2} s, {time:.3}");
+                // A round does not always wait for a commit between its faults.
+                for (at, further) in &self.faults.all_faults {
+                    let offset = at.duration_since(*injected_at);
+                    if at > injected_at && offset < pause {
+                        println!("  it includes {further:?} after {offset:.1?}");
+                    }
+                }
                 has_long_pause = true;
             }
         }
