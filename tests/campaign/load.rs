@@ -65,11 +65,7 @@ impl ClientHistory {
     fn record_insert(&self, id: u64, sent: Instant, outcome: StatementOutcome) {
         let rows = &mut self.records().rows;
         match outcome {
-            StatementOutcome::Acknowledged => {
-                rows.acknowledged.insert(id);
-                rows.sent_at.push(sent);
-                rows.acknowledged_at.push(Instant::now());
-            }
+            StatementOutcome::Acknowledged => rows.record_commit(id, sent),
             StatementOutcome::Refused => drop(rows.rejected.insert(id)),
             StatementOutcome::Unknown => drop(rows.unknown.insert(id)),
         }

@@ -35,12 +35,18 @@ impl CommitTimes {
     /// Returns the longest time without a commit between `since` and now.
     #[must_use]
     pub fn longest_pause(&self, since: Instant) -> Duration {
-        let mut times = vec![since];
-        times.extend(self.times().iter().filter(|time| **time > since));
-        times.push(Instant::now());
-        let pauses = times.windows(2).map(|pair| pair[1] - pair[0]);
-        pauses.max().unwrap_or_default()
+        longest_pause(&self.times(), since, Instant::now())
     }
+}
+
+/// Returns the longest time from `since` on that has none of the ordered `commits`. A pause that has not ended
+/// counts up to `until`.
+pub(crate) fn longest_pause(commits: &[Instant], since: Instant, until: Instant) -> Duration {
+    let mut times = vec![since];
+    times.extend(commits.iter().filter(|time| **time > since));
+    times.push(until);
+    let pauses = times.windows(2).map(|pair| pair[1].duration_since(pair[0]));
+    pauses.max().unwrap_or_default()
 }
 
 /// Clients that each increment a row of `app.counters` in short transactions. Their statements have

@@ -28,6 +28,21 @@ pub async fn mysql() -> MysqlInstallation {
     }
 }
 
+/// Prepares a client program of MySQL, such as `mysql`, that ignores option files and logs in at a loopback port.
+#[must_use]
+pub fn client_tool(
+    installation: &MysqlInstallation,
+    tool: &str,
+    (user, password): (&str, &str),
+    port: u16,
+) -> Command {
+    let mut command = installation.tool(tool);
+    command.args(["--no-defaults", "--protocol=TCP", "--host=127.0.0.1"]);
+    command.args([format!("--user={user}"), format!("--password={password}")]);
+    command.arg(format!("--port={port}"));
+    command
+}
+
 /// Returns an installation of an older MySQL series: the one in `QUORATE_OLDER_MYSQLD`, or else 8.4
 /// from conda-forge.
 ///

@@ -65,6 +65,32 @@ impl StandaloneServer {
 }
 
 impl Cluster {
+    /// Writes `server.toml` and `cluster.toml`, the `quorate follow` configs of both sides, into the cluster's directory.
+    pub async fn write_follow_configs(&self, server: &StandaloneServer) {
+        write_follow_config(self.dir.join("server.toml"), &server.follow_config());
+        let config = self.follow_config(async |port| port).await;
+        write_follow_config(self.dir.join("cluster.toml"), &config);
+    }
+
+    /// Copies the server of `server.toml` into the first node, and starts the prepared cluster as its follower.
+    ///
+    /// # Panics
+    /// If the copy fails, or the cluster does not become healthy.
+    pub async fn copy_server_and_start(&mut self) {
+        let first = self
+            .nodes
+            .values()
+            .next()
+            .expect("the cluster has no nodes");
+        let copy = format!(
+            "copy --source server.toml --config {}",
+            first.config().display()
+        );
+        let copied = run_follow(&self.binary, &self.dir, &copy).await;
+        copied.expect("the initial copy failed");
+        self.start_all().await;
+    }
+
     /// Returns the `quorate follow` config that describes this cluster. Every port is passed
     /// through `map_port`, which can substitute the port of a relay.
     ///

@@ -83,8 +83,8 @@ pub use errant::{
     make_errant_while_paused, replace_dir,
 };
 pub use external_tools::{
-    debian_packages, mysql, mysql_test_suite, npm_install, older_mysql, python_mysql_replication,
-    python_with, run_as_root,
+    client_tool, debian_packages, mysql, mysql_test_suite, npm_install, older_mysql,
+    python_mysql_replication, python_with, run_as_root,
 };
 pub use follow_command::{CREATE_ADMIN_SQL, run_follow, write_follow_config};
 pub use gray_faults::GrayFault;

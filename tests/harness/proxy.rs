@@ -76,14 +76,12 @@ impl Cluster {
 #[must_use]
 pub fn can_log_in(
     mysql: &MysqlInstallation,
-    (user, password): (&str, &str),
+    login: (&str, &str),
     port: u16,
     ssl_mode: &str,
 ) -> bool {
-    let mut client = mysql.tool("mysql");
-    client.args(["--no-defaults", "--protocol=TCP", "--host=127.0.0.1"]);
-    client.args([format!("--user={user}"), format!("--password={password}")]);
-    client.args([format!("--port={port}"), format!("--ssl-mode={ssl_mode}")]);
+    let mut client = crate::client_tool(mysql, "mysql", login, port);
+    client.arg(format!("--ssl-mode={ssl_mode}"));
     client.arg("--execute=SELECT 1");
     let output = client.output().expect("run mysql");
     print!("{}", String::from_utf8_lossy(&output.stderr));

@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
+use crate::commit_monitor::longest_pause;
 use crate::polling::eventually;
 use crate::sql::{SqlClient, SqlError};
 
@@ -28,17 +29,30 @@ pub struct WriteOutcomes {
     pub sent_at: Vec<Instant>,
     /// The number of connections that were opened, including each client's first one.
     pub reconnects: u64,
+    /// When the clients were told to stop. `None` while they run.
+    pub stopped_at: Option<Instant>,
 }
 
 impl WriteOutcomes {
-    /// Returns the longest interval between two consecutive acknowledgements.
+    /// Records that the row `id`, whose insert was sent at `sent_at`, has just been acknowledged.
+    pub fn record_commit(&mut self, id: u64, sent_at: Instant) {
+        self.acknowledged.insert(id);
+        self.sent_at.push(sent_at);
+        self.acknowledged_at.push(Instant::now());
+    }
+
+    /// Returns the longest time without an acknowledgement since the first one, or `Duration::MAX` if there is none.
     #[must_use]
     pub fn longest_gap(&self) -> Duration {
-        let pairs = self.acknowledged_at.windows(2);
-        pairs
-            .map(|pair| pair[1] - pair[0])
-            .max()
-            .unwrap_or_default()
+        let first = self.acknowledged_at.first();
+        first.map_or(Duration::MAX, |first| self.longest_gap_since(*first))
+    }
+
+    /// Returns the longest time without an acknowledgement from `since` until the clients stopped, or until now.
+    #[must_use]
+    pub fn longest_gap_since(&self, since: Instant) -> Duration {
+        let until = self.stopped_at.unwrap_or_else(Instant::now);
+        longest_pause(&self.acknowledged_at, since, until)
     }
 
     /// Returns the time from `since` to the first acknowledgement of a statement that was sent
@@ -74,6 +88,15 @@ impl RowWriter {
     /// The statement that creates the table for the rows. Run it before starting the writers.
     pub const CREATE_TABLE: &str =
         "CREATE TABLE IF NOT EXISTS app.written (id BIGINT UNSIGNED PRIMARY KEY, note VARCHAR(64))";
+
+    /// Creates that table through the given read-write port.
+    ///
+    /// # Panics
+    /// If the login or the statement fails.
+    pub async fn create_table(port: u16) {
+        let mut sql = SqlClient::connect(port).await.expect("failed to connect");
+        sql.run_all(&[Self::CREATE_TABLE]).await;
+    }
 
     /// Starts `clients` writers. Client n connects to the n-th port and moves on to the next ports
     /// while connecting fails, so a hanging port blocks only its own clients. Each client has a
@@ -135,14 +158,19 @@ impl RowWriter {
     /// # Panics
     /// If a client panicked.
     pub async fn finish(self) -> WriteOutcomes {
+        let stopped_at = Some(Instant::now());
         self.stop.send_replace(true);
         for task in self.tasks {
             task.await.expect("a writer task panicked");
         }
-        Arc::into_inner(self.outcomes)
+        let outcomes = Arc::into_inner(self.outcomes)
             .expect("a writer task is still running")
             .into_inner()
-            .unwrap_or_else(PoisonError::into_inner)
+            .unwrap_or_else(PoisonError::into_inner);
+        WriteOutcomes {
+            stopped_at,
+            ..outcomes
+        }
     }
 }
 
@@ -180,11 +208,7 @@ async fn write_rows(
         let sent = Instant::now();
         match sql.run_within(&insert, Duration::from_secs(20)).await {
             Ok(()) => {
-                record(&|outcomes| {
-                    outcomes.acknowledged.insert(id);
-                    outcomes.sent_at.push(sent);
-                    outcomes.acknowledged_at.push(Instant::now());
-                });
+                record(&|outcomes| outcomes.record_commit(id, sent));
                 session = Some(sql);
             }
             Err(SqlError::Server { code, .. }) => {

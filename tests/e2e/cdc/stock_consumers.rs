@@ -90,7 +90,7 @@ async fn attach_capture(source: &StockServer, log: &InMemoryLog, epoch: Epoch) -
 }
 
 /// Starts a feed that serves `log`, and returns its port.
-async fn start_feed(log: &InMemoryLog, version: &str) -> Result<String> {
+async fn start_feed(log: &InMemoryLog, version: &str) -> Result<u16> {
     let (server_uuid, server_id) = feed_identity(ClusterId(7));
     let options = BinlogServerOptions {
         server_version: version.to_owned(),
@@ -112,7 +112,7 @@ async fn start_feed(log: &InMemoryLog, version: &str) -> Result<String> {
     let (_, port) = local
         .rsplit_once(':')
         .context("the listen address has no port")?;
-    Ok(port.to_owned())
+    Ok(port.parse()?)
 }
 
 async fn wait_for_gtids(replica: &StockServer, expected: &GtidSet) -> Result<()> {
@@ -220,7 +220,7 @@ async fn replica_and_mysqlbinlog_read_the_feed() -> Result<()> {
     assert_eq!(status.value_by_name("Last_IO_Error").as_deref(), Some(""));
     println!("{:?}", status.value_by_name("Source_Log_File"));
 
-    read_with_mysqlbinlog(&installation, &port, &log, &source)?;
+    read_with_mysqlbinlog(&installation, port, &log, &source)?;
     Ok(())
 }
 
@@ -228,22 +228,12 @@ async fn replica_and_mysqlbinlog_read_the_feed() -> Result<()> {
 /// checksums.
 fn read_with_mysqlbinlog(
     installation: &quorate_mysqld::MysqlInstallation,
-    port: &str,
+    port: u16,
     log: &InMemoryLog,
     server: &StockServer,
 ) -> Result<()> {
-    let output = installation
-        .tool("mysqlbinlog")
-        .arg("--no-defaults")
-        .args([
-            "--read-from-remote-source=BINLOG-DUMP-GTIDS",
-            "--host=127.0.0.1",
-        ])
-        .args([
-            &format!("--port={port}"),
-            "--user=repl",
-            "--password=secret",
-        ])
+    let output = quorate_tests::client_tool(installation, "mysqlbinlog", ("repl", "secret"), port)
+        .arg("--read-from-remote-source=BINLOG-DUMP-GTIDS")
         .args(["--verify-binlog-checksum", "--to-last-log", "-vv"])
         .arg("--base64-output=DECODE-ROWS")
         .arg(START_FILE)

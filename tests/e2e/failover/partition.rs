@@ -247,9 +247,7 @@ async fn leader_that_cannot_receive_is_replaced() {
 /// Creates the test table, waits until every server has it, and returns a session on the primary's
 /// read-write port.
 async fn create_table(cluster: &Cluster, primary: NodeId) -> SqlClient {
-    let mut gate = SqlClient::connect(cluster.node(primary).ports.read_write)
-        .await
-        .expect("failed to connect to the read-write port");
+    let mut gate = cluster.connect(primary).await;
     gate.run("CREATE TABLE app.written (id BIGINT PRIMARY KEY)")
         .await
         .expect("failed to create the table");

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use quorate_tests::{
-    Cluster, ClusterOptions, ClusterStatus, RowReader, RowWriter, Signal, SqlClient, TimingChecks,
+    Cluster, ClusterOptions, ClusterStatus, RowReader, RowWriter, Signal, TimingChecks,
     TimingFailure, assert_rows_survived, assert_servers_equal, retry_on_cpu_steal, wait_for,
     written_rows,
 };
@@ -48,12 +48,7 @@ async fn run_all_faults() -> Result<(), TimingFailure> {
     let options = ClusterOptions::with_production_timing();
     let mut cluster = Cluster::start("killed-primary", BINARY, options).await;
     let read_write = cluster.read_write_ports();
-    let mut sql = SqlClient::connect(read_write[0])
-        .await
-        .expect("failed to connect");
-    sql.run(RowWriter::CREATE_TABLE)
-        .await
-        .expect("failed to create the table");
+    RowWriter::create_table(read_write[0]).await;
     let ports = [read_write.clone(), cluster.read_only_ports()].concat();
     let reader = RowReader::start(&ports, &cluster.sockets());
     let writer = RowWriter::start(read_write, CLIENTS);

@@ -63,9 +63,8 @@ async fn switch_over_under_load() -> Result<(), TimingFailure> {
     let first = cluster.wait_for_primary(TIMEOUT).await;
     let other = cluster.others(first)[0];
     let mut root = connect_root(&cluster, first).await;
-    for sql in [RowWriter::CREATE_TABLE, OPEN_TABLE, EVENT] {
-        root.run(sql).await.expect(sql);
-    }
+    root.run_all(&[RowWriter::CREATE_TABLE, OPEN_TABLE, EVENT])
+        .await;
     let ports = cluster.nodes.values().map(|node| node.ports.read_write);
     let writer = RowWriter::start(ports.collect(), CLIENTS);
 

@@ -40,13 +40,12 @@ async fn reports_problems_and_sets_the_exit_code() {
     );
 
     let mut sql = cluster.node(primary).root().await;
-    for statement in [
+    sql.run_all(&[
         "CREATE USER helper@'%' IDENTIFIED BY 'helper'",
         "GRANT REPLICATION SLAVE, SYSTEM_VARIABLES_ADMIN ON *.* TO helper@'%'",
         "CREATE TABLE app.keyless (a INT)",
-    ] {
-        sql.run(statement).await.expect(statement);
-    }
+    ])
+    .await;
     assert_servers_equal(&cluster.sockets(), Duration::from_secs(10)).await;
     let mut sql = cluster.node(node).root().await;
     check_changed_settings(binary, &config, &mut sql).await;

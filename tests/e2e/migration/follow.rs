@@ -14,8 +14,8 @@ use quorate_mysqld::{InstallationSearchOptions, default_cache, find_or_fetch};
 use quorate_tests::{
     CREATE_ADMIN_SQL, Cluster, ClusterOptions, RowWriter, SqlClient, SqlError, StandaloneServer,
     assert_rows_survived, assert_servers_equal, eventually, messages, mysql, run_follow,
-    write_follow_config,
 };
+use tokio::time::Instant;
 
 use crate::BINARY;
 
@@ -49,27 +49,13 @@ async fn writes_move_into_the_cluster_and_back() {
     let mut cluster = Cluster::prepare("move", BINARY, options).await;
     let dir = cluster.dir.clone();
     let server = start_source(&cluster).await;
-    write_follow_config(dir.join("server.toml"), &server.follow_config());
-    write_follow_config(
-        dir.join("cluster.toml"),
-        &cluster.follow_config(async |port| port).await,
-    );
+    cluster.write_follow_configs(&server).await;
     let mut ports = cluster.read_write_ports();
     ports.insert(0, server.port);
     // More clients can outrun an unoptimized follower on a slow machine.
     let writer = RowWriter::start_throttled(ports, 4);
 
-    let first = cluster
-        .nodes
-        .values()
-        .next()
-        .expect("the cluster has no nodes")
-        .config();
-    let copy = format!("copy --source server.toml --config {}", first.display());
-    run_follow(BINARY, &dir, &copy)
-        .await
-        .expect("the initial copy failed");
-    cluster.start_all().await;
+    cluster.copy_server_and_start().await;
     assert_following_read_only(&cluster, &server).await;
     let reversed = run_follow(
         BINARY,
@@ -172,14 +158,13 @@ async fn assert_following_read_only(cluster: &Cluster, server: &StandaloneServer
 async fn switch_without_faults(dir: &Path, writer: &RowWriter, args: &str, (from, to): (u16, u16)) {
     wait_for_writes(writer, from).await;
     let mut open = SqlClient::connect(from).await.expect("failed to connect");
-    for statement in [
+    open.run_all(&[
         "XA START 'y'",
         "INSERT INTO app.large (k) VALUES (0)",
         "XA END 'y'",
-    ] {
-        open.run(statement).await.expect(statement);
-    }
-    let before = writer.snapshot().acknowledged_at.len();
+    ])
+    .await;
+    let switched_at = Instant::now();
     run_follow(BINARY, dir, args)
         .await
         .expect("the switch failed");
@@ -187,13 +172,9 @@ async fn switch_without_faults(dir: &Path, writer: &RowWriter, args: &str, (from
         .await
         .expect_err("the old source prepared an XA transaction after the switch");
     wait_for_writes(writer, to).await;
-    let mut since = writer.snapshot();
-    since.acknowledged_at.drain(..before - 1);
-    println!(
-        "the longest time without a commit was {:?}",
-        since.longest_gap()
-    );
-    assert!(since.longest_gap() < MAX_PAUSE);
+    let pause = writer.snapshot().longest_gap_since(switched_at);
+    println!("the longest time without a commit was {pause:?}");
+    assert!(pause < MAX_PAUSE);
     // Repeating a completed switch succeeds, and sets up reverse replication again.
     run_follow(BINARY, dir, args)
         .await
@@ -206,14 +187,13 @@ async fn assert_xa_blocks_switch(dir: &Path, server: &StandaloneServer) {
     let mut sql = SqlClient::connect(server.port)
         .await
         .expect("failed to connect");
-    for statement in [
+    sql.run_all(&[
         "XA START 'x'",
         "INSERT INTO app.large (k) VALUES (0)",
         "XA END 'x'",
         "XA PREPARE 'x'",
-    ] {
-        sql.run(statement).await.expect(statement);
-    }
+    ])
+    .await;
     let refused = run_follow(BINARY, dir, &format!("{SWITCH_TO_CLUSTER} --pause 2s")).await;
     let refused = refused.expect_err("the switch ignored a prepared XA transaction");
     assert!(

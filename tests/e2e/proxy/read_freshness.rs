@@ -27,9 +27,7 @@ async fn reads_see_acknowledged_writes_or_fail() {
     let [read_node, write_node] = cluster.others(primary)[..] else {
         panic!("expected three nodes")
     };
-    let mut writer = SqlClient::connect(cluster.node(write_node).ports.read_write)
-        .await
-        .expect("failed to connect the writer");
+    let mut writer = cluster.connect(write_node).await;
     writer
         .run("CREATE TABLE t (id INT PRIMARY KEY, v INT)")
         .await

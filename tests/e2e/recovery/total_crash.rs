@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use quorate_tests::{
-    Cluster, ClusterOptions, RowReader, RowWriter, Signal, SqlClient, assert_rows_survived,
+    Cluster, ClusterOptions, RowReader, RowWriter, Signal, assert_rows_survived,
     assert_servers_equal, wait_for,
 };
 use quorate_types::NodeId;
@@ -20,12 +20,7 @@ async fn acknowledged_commits_survive() {
     let binary = BINARY;
     let mut cluster = Cluster::start("crash-of-all", binary, ClusterOptions::default()).await;
     let read_write = cluster.read_write_ports();
-    let mut sql = SqlClient::connect(read_write[0])
-        .await
-        .expect("failed to connect");
-    sql.run(RowWriter::CREATE_TABLE)
-        .await
-        .expect("failed to create the table");
+    RowWriter::create_table(read_write[0]).await;
     let ports = [read_write.clone(), cluster.read_only_ports()].concat();
     let reader = RowReader::start(&ports, &cluster.sockets());
     let writer = RowWriter::start(read_write, CLIENTS);

@@ -22,15 +22,12 @@ async fn are_discarded_when_the_primary_rejoins() {
     let binary = BINARY;
     let mut cluster = Cluster::start("tail", binary, ClusterOptions::default()).await;
     let old = cluster.wait_for_primary(Duration::from_secs(10)).await;
-    let mut sql = SqlClient::connect(cluster.node(old).ports.read_write)
-        .await
-        .expect("failed to connect");
-    for statement in [
+    let mut sql = cluster.connect(old).await;
+    sql.run_all(&[
         "CREATE TABLE app.kept (id INT PRIMARY KEY, note VARCHAR(64))",
         "INSERT INTO app.kept VALUES (1, 'a row that was accepted')",
-    ] {
-        sql.run(statement).await.expect(statement);
-    }
+    ])
+    .await;
 
     // Start two transactions that reach the primary's binlog but no other node.
     let (socket, datadir) = (
@@ -57,9 +54,7 @@ async fn are_discarded_when_the_primary_rejoins() {
 
     // The other nodes elect a new primary that has neither transaction.
     let survivor = cluster.others(old)[0];
-    let mut sql = SqlClient::connect(cluster.node(survivor).ports.read_write)
-        .await
-        .expect("failed to connect to another node");
+    let mut sql = cluster.connect(survivor).await;
     sql.run("INSERT INTO app.kept VALUES (3, 'a row of the next primary')")
         .await
         .expect("failed to commit on the new primary");

@@ -5,7 +5,8 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use quorate_tests::{
-    Cluster, SqlClient, SqlError, StandaloneServer, assert_servers_equal, eventually, mysql,
+    Cluster, SqlClient, SqlError, StandaloneServer, assert_servers_equal, client_tool, eventually,
+    mysql,
 };
 use quorate_types::NodeId;
 
@@ -96,15 +97,13 @@ async fn ports_acknowledge_no_unlogged_write() {
 
     root.run_all(&["CREATE USER expired IDENTIFIED BY 'old' PASSWORD EXPIRE"])
         .await;
-    let mut client = mysql().await.tool("mysql");
-    client.args([
-        "--no-defaults",
-        "--host=127.0.0.1",
-        "--user=expired",
-        "--password=old",
-        "--connect-expired-password",
-    ]);
-    client.arg(format!("--port={}", entry.read_write));
+    let mut client = client_tool(
+        &mysql().await,
+        "mysql",
+        ("expired", "old"),
+        entry.read_write,
+    );
+    client.arg("--connect-expired-password");
     let changed = client
         .args(["--execute", "ALTER USER USER() IDENTIFIED BY 'new'"])
         .output();
@@ -120,19 +119,8 @@ async fn ports_acknowledge_no_unlogged_write() {
 
 /// Two of MySQL's own tools turn `sql_log_bin` off without changing rows.
 async fn check_mysql_tools(root: &mut SqlClient, port: u16) {
-    let mut check = mysql().await.tool("mysqlcheck");
-    check.args([
-        "--no-defaults",
-        "--host=127.0.0.1",
-        "--user=admin",
-        "--password=admin",
-    ]);
-    check.args([
-        &format!("--port={port}"),
-        "--analyze",
-        "--skip-write-binlog",
-        "app",
-    ]);
+    let mut check = client_tool(&mysql().await, "mysqlcheck", ("admin", "admin"), port);
+    check.args(["--analyze", "--skip-write-binlog", "app"]);
     let output = check.output().expect("failed to run mysqlcheck");
     assert!(
         String::from_utf8_lossy(&output.stdout).contains("OK"),
@@ -203,15 +191,7 @@ async fn check_dump(cluster: &Cluster, port: u16) {
     ]);
     let dump = dump.arg(&source.socket).stdout(Stdio::piped()).spawn();
     let mut dump = dump.expect("failed to start mysqldump");
-    let mut load = installation.tool("mysql");
-    load.args([
-        "--no-defaults",
-        "--host=127.0.0.1",
-        "--user=admin",
-        "--password=admin",
-    ]);
-    load.arg(format!("--port={port}"));
-    let load = load
+    let load = client_tool(&installation, "mysql", ("admin", "admin"), port)
         .stdin(dump.stdout.take().expect("stdout is piped"))
         .output();
     let load = load.expect("failed to run mysql");

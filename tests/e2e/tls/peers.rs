@@ -7,8 +7,8 @@ use std::time::Duration;
 use quorate_config::Secrets;
 use quorate_net::{ClusterTls, Endpoint, Net, TokioNet, node_server_name};
 use quorate_tests::{
-    Cluster, ClusterOptions, NodeProcess, RowWriter, SqlClient, assert_servers_equal, free_ports,
-    generate_certs, load_node_tls, make_errant, messages,
+    Cluster, ClusterOptions, NodeProcess, RowWriter, SqlClient, assert_servers_equal, client_tool,
+    free_ports, generate_certs, load_node_tls, make_errant, messages,
 };
 use quorate_types::NodeId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -184,12 +184,7 @@ async fn check_http_members_only(
 async fn check_clone_over_tls(cluster: &Cluster) {
     let primary = cluster.wait_for_primary(Duration::from_secs(20)).await;
     let replica = cluster.others(primary)[0];
-    let mut sql = SqlClient::connect(cluster.node(primary).ports.read_write)
-        .await
-        .expect("failed to connect");
-    sql.run(RowWriter::CREATE_TABLE)
-        .await
-        .expect("failed to create the table");
+    RowWriter::create_table(cluster.node(primary).ports.read_write).await;
     assert_servers_equal(&cluster.sockets(), Duration::from_secs(20)).await;
     make_errant(cluster.node(replica)).await;
     let timeout = Duration::from_secs(20);
@@ -251,15 +246,13 @@ async fn check_feed_members_only(node: &NodeProcess, certs: &Path, other_ca: &Pa
         Secrets::load(&certs.join("secrets.toml")).expect("failed to read the secrets file");
     let installation = quorate_tests::mysql().await;
     let read = |tls: &[String]| {
-        let mut command = installation.tool("mysqlbinlog");
+        let login = ("quorate_feed", secrets.feed.expose());
+        let mut command = client_tool(&installation, "mysqlbinlog", login, node.ports.feed);
         command
-            .args(["--no-defaults", "--host=127.0.0.1", "--to-last-log"])
-            .arg("--read-from-remote-source=BINLOG-DUMP-GTIDS")
             .args([
-                format!("--port={}", node.ports.feed),
-                "--user=quorate_feed".into(),
+                "--to-last-log",
+                "--read-from-remote-source=BINLOG-DUMP-GTIDS",
             ])
-            .arg(format!("--password={}", secrets.feed.expose()))
             .args(tls)
             .arg("quorate.000000");
         let output = command.output().expect("failed to run mysqlbinlog");

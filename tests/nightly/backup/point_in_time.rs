@@ -22,9 +22,8 @@ async fn restores_to_a_gtid_and_to_a_timestamp() {
     let mut cluster = Cluster::start("backup", binary, ClusterOptions::default()).await;
     let primary = cluster.wait_for_primary(TIMEOUT).await;
     let mut sql = cluster.node(primary).root().await;
-    for statement in [RowWriter::CREATE_TABLE, RestorePoint::EVENT] {
-        sql.run(statement).await.expect(statement);
-    }
+    sql.run_all(&[RowWriter::CREATE_TABLE, RestorePoint::EVENT])
+        .await;
     let writer = RowWriter::start_throttled(cluster.read_write_ports(), 2);
     let archiver = Archiver::start(binary, &cluster, store.path());
     writer.wait_for_more_than(50, TIMEOUT).await;
@@ -92,13 +91,12 @@ async fn restores_to_a_gtid_and_to_a_timestamp() {
 
 /// Creates a table and runs an `UPDATE` on it that the restore can replay only row by row.
 async fn run_order_dependent_update(sql: &mut SqlClient) {
-    for statement in [
+    sql.run_all(&[
         "CREATE TABLE app.list (pos INT, UNIQUE (pos))",
         "INSERT INTO app.list VALUES (1), (2), (3)",
         "UPDATE app.list SET pos = pos + 1 ORDER BY pos DESC",
-    ] {
-        sql.run(statement).await.expect(statement);
-    }
+    ])
+    .await;
 }
 
 /// Returns the GTIDs in all archive files, including the one that is still being written.

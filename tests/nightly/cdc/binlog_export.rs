@@ -92,16 +92,15 @@ async fn exported_and_discarded_transactions_are_readable() {
 async fn write_test_rows(cluster: &Cluster, primary: NodeId) {
     // Use root, because an application account is not allowed to enable binlog compression.
     let mut sql = cluster.node(primary).root().await;
-    for statement in [
+    sql.run_all(&[
         "CREATE TABLE app.t (id INT PRIMARY KEY, w LONGTEXT)",
         "INSERT INTO app.t VALUES (1, 'one')",
         "SET SESSION binlog_transaction_compression=ON",
         "INSERT INTO app.t VALUES (2, REPEAT('two', 1000000))",
         "SET SESSION binlog_transaction_compression=OFF",
         "INSERT INTO app.t VALUES (3, REPEAT('three', 4000000))",
-    ] {
-        sql.run(statement).await.expect(statement);
-    }
+    ])
+    .await;
 }
 
 /// Runs a `run_on_dir` command that must succeed, with `dir` as its last argument. Returns its

@@ -44,12 +44,7 @@ async fn consumers_get_every_row_event_once() {
     let password = Secrets::load(&cluster.dir.join("secrets.toml")).expect("read the secrets");
     let password = password.feed.expose().to_owned();
 
-    let mut sql = SqlClient::connect(cluster.node(primary).ports.read_write)
-        .await
-        .expect("connect");
-    sql.run(RowWriter::CREATE_TABLE)
-        .await
-        .expect("create the table");
+    RowWriter::create_table(cluster.node(primary).ports.read_write).await;
     let log = cluster.dir.join("mysqlbinlog-1.txt");
     let mysqlbinlog = start_feed_mysqlbinlog(
         &installation,
@@ -159,9 +154,7 @@ async fn write_across_failover(
     let outcomes = writer.finish().await;
     stop.send_replace(true);
     changer.await.expect("join the row changer");
-    let mut sql = SqlClient::connect(cluster.node(others[0]).ports.read_write)
-        .await
-        .expect("connect");
+    let mut sql = cluster.connect(others[0]).await;
     let end = format!("INSERT INTO app.written VALUES ({LAST_ROW_ID}, 'end')");
     sql.run(&end).await.expect("write the last row");
     cluster.wait_until_healthy(Duration::from_secs(60)).await;

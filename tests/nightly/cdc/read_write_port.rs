@@ -30,12 +30,11 @@ async fn binlog_dump_contains_only_accepted_transactions() {
     let cluster = Cluster::start("binlog-at-port", BINARY, options).await;
     let primary = cluster.wait_for_primary(TIMEOUT).await;
     let mut root = cluster.node(primary).root().await;
-    for sql in [
+    root.run_all(&[
         "GRANT REPLICATION SLAVE ON *.* TO app",
         "CREATE TABLE app.t (note TEXT)",
-    ] {
-        root.run(sql).await.expect(sql);
-    }
+    ])
+    .await;
     // Use the primary's own port, which still reaches the local server when the node is isolated.
     let port = cluster.node(primary).ports.read_write;
     let executed = root.gtid_executed().await;

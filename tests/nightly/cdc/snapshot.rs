@@ -53,9 +53,7 @@ async fn snapshot_and_stream_cover_every_row() {
                 let mut position_conn = connect_to_feed(node, &secrets.feed).await;
                 let mut snapshot_conn = match from_feed {
                     true => connect_to_feed(node, &secrets.feed).await,
-                    false => SqlClient::connect(cluster.node(primary).ports.read_write)
-                        .await
-                        .expect("connect"),
+                    false => cluster.connect(primary).await,
                 };
                 let count = "SELECT COUNT(*) FROM app.written";
                 snapshot_conn.value(count).await.expect("count the rows");

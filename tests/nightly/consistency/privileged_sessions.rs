@@ -22,13 +22,12 @@ async fn unlogged_writes_are_stopped_and_statement_format_is_checked() {
     let cluster = Cluster::start("passes-the-log", binary, ClusterOptions::default()).await;
     let primary = cluster.wait_for_primary(TIMEOUT).await;
     let mut root = cluster.node(primary).root().await;
-    for sql in [
+    root.run_all(&[
         "CREATE TABLE app.t (id INT PRIMARY KEY AUTO_INCREMENT)",
         "CREATE TABLE app.u (id INT PRIMARY KEY, u CHAR(36))",
         "INSERT INTO app.u VALUES (1, ''), (2, ''), (3, '')",
-    ] {
-        root.run(sql).await.expect(sql);
-    }
+    ])
+    .await;
 
     // A dump of a server with GTIDs begins with this statement.
     let mut loader = cluster.node(primary).root().await;

@@ -253,9 +253,9 @@ async fn check_long_transaction(cluster: &Cluster) {
         let primary = cluster.wait_for_primary(TIMEOUT).await;
         let port = cluster.node(primary).ports.read_write;
         let mut holder = SqlClient::connect(port).await.expect("connect");
-        for statement in ["BEGIN", "UPDATE quiet SET w = 'held' WHERE id = 1"] {
-            holder.run(statement).await.expect(statement);
-        }
+        holder
+            .run_all(&["BEGIN", "UPDATE quiet SET w = 'held' WHERE id = 1"])
+            .await;
         let mut verifier = verify_command(cluster, primary)
             .stdout(Stdio::piped())
             .stderr(Stdio::null())

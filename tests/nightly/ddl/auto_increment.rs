@@ -117,13 +117,13 @@ async fn check_ids_match(cluster: &Cluster, case: &AlterCase) {
             .expect("set the character set");
     }
     // The session that inserts first commits last, which happens naturally with many clients.
-    for sql in [
-        &format!("CREATE TABLE `{table}` (name VARCHAR(20))"),
-        "BEGIN",
-        &format!("INSERT INTO `{table}` VALUES ('Ada')"),
-    ] {
-        first.run(sql).await.expect(sql);
-    }
+    first
+        .run_all(&[
+            &format!("CREATE TABLE `{table}` (name VARCHAR(20))"),
+            "BEGIN",
+            &format!("INSERT INTO `{table}` VALUES ('Ada')"),
+        ])
+        .await;
     let insert = format!("INSERT INTO `{table}` VALUES ('Bela')");
     second.run(&insert).await.expect(&insert);
     // Wait for the replicas. Otherwise their appliers could apply both rows in parallel, in either
@@ -192,9 +192,7 @@ async fn check_wiped_replica(cluster: &mut Cluster) {
     let mut server = SqlClient::connect_root(&cluster.node(replica).socket())
         .await
         .expect("connect as root");
-    let mut client = SqlClient::connect(cluster.node(primary).ports.read_write)
-        .await
-        .expect("connect");
+    let mut client = cluster.connect(primary).await;
     for sql in &queries {
         let actual = server.rows(sql).await.expect("read the replica's IDs");
         assert_eq!(

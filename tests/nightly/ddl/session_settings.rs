@@ -50,12 +50,12 @@ async fn computed_columns_match_on_all_servers() {
     let mut cluster = Cluster::start("definitions", binary, ClusterOptions::default()).await;
     let first = cluster.wait_for_primary(TIMEOUT).await;
     let mut client = connect(&cluster, first).await;
-    for sql in [
-        "CREATE TABLE parts (id INT PRIMARY KEY, a INT, b INT, day DATE)",
-        "INSERT INTO parts VALUES (1, 1, 3, '2026-01-01'), (2, 2, 7, '2027-01-03')",
-    ] {
-        client.run(sql).await.expect(sql);
-    }
+    client
+        .run_all(&[
+            "CREATE TABLE parts (id INT PRIMARY KEY, a INT, b INT, day DATE)",
+            "INSERT INTO parts VALUES (1, 1, 3, '2026-01-01'), (2, 2, 7, '2027-01-03')",
+        ])
+        .await;
     for (number, (global, session, column, writers)) in CASES.iter().enumerate() {
         let primary = cluster.wait_for_primary(TIMEOUT).await;
         let mut client = connect(&cluster, primary).await;
@@ -107,13 +107,13 @@ async fn new_primary_finds_unchecked_ddl_in_its_log() {
     let mut cluster = Cluster::start("definitions-untold", binary, ClusterOptions::default()).await;
     let primary = cluster.wait_for_primary(TIMEOUT).await;
     let mut client = connect(&cluster, primary).await;
-    for sql in [
-        "CREATE TABLE parts (id INT PRIMARY KEY, a INT)",
-        "INSERT INTO parts VALUES (1, 1)",
-        "ALTER TABLE parts ADD third DECIMAL(20, 10) AS (a / 3) STORED",
-    ] {
-        client.run(sql).await.expect(sql);
-    }
+    client
+        .run_all(&[
+            "CREATE TABLE parts (id INT PRIMARY KEY, a INT)",
+            "INSERT INTO parts VALUES (1, 1)",
+            "ALTER TABLE parts ADD third DECIMAL(20, 10) AS (a / 3) STORED",
+        ])
+        .await;
     // A switchover waits until the tables have been checked.
     let others = cluster.others(primary);
     let args = ["switchover", "--to", &others[0].to_string()];

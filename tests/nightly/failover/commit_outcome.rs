@@ -85,9 +85,7 @@ async fn clients_learn_the_outcome_of_interrupted_commits() {
     let next = cluster
         .wait_for_primary_among(&cluster.others(primary), TIMEOUT)
         .await;
-    let mut sql = SqlClient::connect(cluster.node(next).ports.read_write)
-        .await
-        .expect("connect to the new primary");
+    let mut sql = cluster.connect(next).await;
     let mut unacknowledged = 0;
     for client in clients {
         let client = client.await.expect("join the client");

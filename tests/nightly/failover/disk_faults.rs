@@ -35,12 +35,7 @@ impl DiskFaultTest {
         };
         let cluster = Cluster::start(name, BINARY, options).await;
         let primary = cluster.wait_for_primary(Duration::from_secs(10)).await;
-        let mut sql = quorate_tests::SqlClient::connect(cluster.node(primary).ports.read_write)
-            .await
-            .expect("connect");
-        sql.run(RowWriter::CREATE_TABLE)
-            .await
-            .expect("create the table");
+        RowWriter::create_table(cluster.node(primary).ports.read_write).await;
         let ports = cluster.others(primary).into_iter();
         let ports = ports.map(|id| cluster.node(id).ports.read_write).collect();
         let writer = RowWriter::start(ports, 4);

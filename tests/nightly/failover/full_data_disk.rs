@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use quorate_tests::{
-    Cluster, ClusterOptions, RowWriter, Signal, SmallDisk, SqlClient, assert_rows_survived,
+    Cluster, ClusterOptions, RowWriter, Signal, SmallDisk, assert_rows_survived,
     assert_servers_equal, messages,
 };
 use tokio::time::Instant;
@@ -26,12 +26,7 @@ const EXPECTED_WARNINGS: &[&str] = &[
 async fn primary_is_replaced_without_losing_a_commit() {
     let mut cluster = Cluster::start("full-data-disk", BINARY, ClusterOptions::default()).await;
     let primary = cluster.wait_for_primary(TIMEOUT).await;
-    let mut sql = SqlClient::connect(cluster.node(primary).ports.read_write)
-        .await
-        .expect("connect");
-    sql.run(RowWriter::CREATE_TABLE)
-        .await
-        .expect("create the table");
+    RowWriter::create_table(cluster.node(primary).ports.read_write).await;
     let victim = cluster.others(primary)[0];
     cluster.node(victim).signal(Signal::TERM);
     let exit = cluster.node_mut(victim).wait_for_exit(3 * TIMEOUT).await;

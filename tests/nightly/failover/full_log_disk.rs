@@ -29,12 +29,11 @@ async fn node_exits_and_rejoins_when_there_is_space() {
     let primary = cluster.wait_for_primary(Duration::from_secs(10)).await;
     let port = cluster.node(primary).ports.read_write;
     let mut sql = SqlClient::connect(port).await.expect("connect");
-    for table in [
+    sql.run_all(&[
         RowWriter::CREATE_TABLE,
         "CREATE TABLE app.bulk (id INT PRIMARY KEY, body MEDIUMTEXT)",
-    ] {
-        sql.run(table).await.expect(table);
-    }
+    ])
+    .await;
     let victim = cluster.others(primary)[0];
     cluster.node(victim).signal(Signal::TERM);
     let exit = cluster

@@ -28,13 +28,12 @@ async fn waits_for_a_target_that_is_starting_or_lagging() {
     // computes itself.
     cluster.kill_node(second).await;
     let mut root = cluster.node(first).root().await;
-    for sql in [
+    root.run_all(&[
         "CREATE TABLE app.t (v INT)",
         "INSERT INTO app.t VALUES (1), (2)",
         "ALTER TABLE app.t ADD id INT AUTO_INCREMENT PRIMARY KEY",
-    ] {
-        root.run(sql).await.expect(sql);
-    }
+    ])
+    .await;
     cluster.node_mut(second).start(false);
     let is_listening = eventually(TIMEOUT, async || {
         cluster.node(second).status().await.is_some()

@@ -31,9 +31,7 @@ async fn stalled_server_is_killed_only_when_another_can_take_over() {
     let mut locker = cluster.node(replica).root().await;
     let executed = root.gtid_executed().await;
     let wait = format!("DO WAIT_FOR_EXECUTED_GTID_SET('{executed}')");
-    for sql in [&wait, "LOCK TABLES app.t READ"] {
-        locker.run(sql).await.expect(sql);
-    }
+    locker.run_all(&[&wait, "LOCK TABLES app.t READ"]).await;
     root.run("INSERT INTO app.t VALUES ()")
         .await
         .expect("insert");

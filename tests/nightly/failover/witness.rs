@@ -26,12 +26,7 @@ async fn two_servers_and_a_witness_survive_any_single_failure() {
     assert_eq!(cluster.node(WITNESS).mysqld_pid(), None);
     // The witness's ports forward clients to the other nodes.
     let ports = cluster.read_write_ports();
-    let mut sql = SqlClient::connect(cluster.node(WITNESS).ports.read_write)
-        .await
-        .expect("connect");
-    sql.run(RowWriter::CREATE_TABLE)
-        .await
-        .expect("create the table");
+    RowWriter::create_table(cluster.node(WITNESS).ports.read_write).await;
     // Retry, because the replica applies the new account slightly after the witness has it in its
     // log.
     let reads = eventually(Duration::from_secs(20), async || {

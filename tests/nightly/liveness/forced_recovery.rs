@@ -1,7 +1,7 @@
 //! Tests the states in which the cluster needs an operator. The status must name a command, and
 //! that command must restore service.
 
-use quorate_tests::{Cluster, ClusterOptions, SqlClient, assert_servers_equal};
+use quorate_tests::{Cluster, ClusterOptions, assert_servers_equal};
 use quorate_types::NodeId;
 
 use super::unreplayable::begin_unreplayable_transaction;
@@ -50,9 +50,7 @@ async fn lost_primary_with_an_unreplayable_transaction_costs_only_that_transacti
     let output = force_server(&cluster, chosen, &["--yes"]).await;
     println!("{}", output.expect("force the recovery"));
     assert_writes_resume(&cluster, chosen).await;
-    let mut sql = SqlClient::connect(cluster.node(chosen).ports.read_write)
-        .await
-        .expect("connect");
+    let mut sql = cluster.connect(chosen).await;
     let rows = sql.rows("SELECT id FROM copied ORDER BY id").await;
     assert_eq!(rows.expect("read"), [["8"], ["9"]]);
 

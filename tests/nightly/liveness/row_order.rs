@@ -130,9 +130,7 @@ async fn replica_takes_over_when_the_primary_is_lost_during_such_a_commit() {
 
     let survivor = cluster.others(primary)[0];
     assert_writes_resume(&cluster, survivor).await;
-    let mut sql = SqlClient::connect(cluster.node(survivor).ports.read_write)
-        .await
-        .expect("connect");
+    let mut sql = cluster.connect(survivor).await;
     let positions = sql
         .value("SELECT GROUP_CONCAT(pos ORDER BY pos) FROM list")
         .await;

@@ -30,10 +30,7 @@ const EXPECTED_WARNINGS: &[&str] = &[
 async fn changes_survive_load_and_kills() {
     let mut cluster = Cluster::start("members", BINARY, ClusterOptions::default()).await;
     let ports = cluster.read_write_ports();
-    let mut sql = SqlClient::connect(ports[0]).await.expect("connect");
-    sql.run(RowWriter::CREATE_TABLE)
-        .await
-        .expect("create the table");
+    RowWriter::create_table(ports[0]).await;
     let writer = RowWriter::start_throttled(ports, CLIENTS);
 
     add_learner(&mut cluster).await;

@@ -5,9 +5,7 @@ use std::time::Duration;
 
 use quorate_tests::{
     CREATE_ADMIN_SQL, Cluster, ClusterOptions, SqlClient, StandaloneServer, eventually, run_follow,
-    write_follow_config,
 };
-use quorate_types::NodeId;
 
 use crate::BINARY;
 
@@ -38,15 +36,8 @@ async fn following_ends_while_the_log_is_full() {
         .expect("connect as root");
     source.run_all(&CREATE_ADMIN_SQL).await;
     source.run_all(&SOURCE_SQL).await;
-    write_follow_config(dir.join("server.toml"), &server.follow_config());
-    write_follow_config(
-        dir.join("cluster.toml"),
-        &cluster.follow_config(async |port| port).await,
-    );
-    let config = cluster.node(NodeId(1)).config();
-    let copy = format!("copy --source server.toml --config {}", config.display());
-    run_follow(BINARY, &dir, &copy).await.expect("copy");
-    cluster.start_all().await;
+    cluster.write_follow_configs(&server).await;
+    cluster.copy_server_and_start().await;
     let primary = cluster.wait_for_primary(TIMEOUT).await;
 
     // The log keeps every transaction that only the primary has executed.

@@ -51,13 +51,8 @@ async fn repeated_requests_succeed_and_unsafe_switches_fail() {
         "CREATE TABLE app.t (id INT PRIMARY KEY AUTO_INCREMENT)",
     ])
     .await;
-    write_follow_config(dir.join("server.toml"), &server.follow_config());
-    let cluster_config = cluster.follow_config(async |port| port).await;
-    write_follow_config(dir.join("cluster.toml"), &cluster_config);
-    let config = cluster.node(NodeId(1)).config();
-    let copy = format!("copy --source server.toml --config {}", config.display());
-    run_follow(BINARY, &dir, &copy).await.expect("copy");
-    cluster.start_all().await;
+    cluster.write_follow_configs(&server).await;
+    cluster.copy_server_and_start().await;
     let mut new = cluster.node(NodeId(1)).root().await;
 
     assert_repeated_switch_waits(&dir, &mut old, &mut new).await;

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use quorate_tests::{
     CREATE_ADMIN_SQL, Cluster, ClusterOptions, StandaloneServer, eventually, messages, run_follow,
-    write_follow_config,
 };
 use quorate_types::NodeId;
 
@@ -26,13 +25,8 @@ async fn replication_stops_at_bad_or_lost_transactions() {
     let mut cluster = Cluster::prepare("stuck", BINARY, options).await;
     let dir = cluster.dir.clone();
     let mut server = start_source(&dir).await;
-    write_follow_config(dir.join("server.toml"), &server.follow_config());
-    write_follow_config(
-        dir.join("cluster.toml"),
-        &cluster.follow_config(async |port| port).await,
-    );
+    cluster.write_follow_configs(&server).await;
     let run = async |args: &str| run_follow(BINARY, &dir, args).await;
-    let config = cluster.node(NODE).config();
     let partial_copy = cluster.node(NODE).dir.join("first-copy");
     std::fs::create_dir(partial_copy).expect("simulate an interrupted initial copy");
     cluster.node_mut(NODE).start(true);
@@ -40,13 +34,7 @@ async fn replication_stops_at_bad_or_lost_transactions() {
         cluster.node_mut(NODE).wait_for_exit(TIMEOUT).await,
         Some(false)
     );
-    run(&format!(
-        "copy --source server.toml --config {}",
-        config.display()
-    ))
-    .await
-    .expect("run the initial copy");
-    cluster.start_all().await;
+    cluster.copy_server_and_start().await;
 
     let before = server.gtid_executed().await;
     server

@@ -39,13 +39,8 @@ async fn writes_move_only_to_an_equal_side() {
         "INSERT INTO app.edited VALUES (1, 0)",
     ])
     .await;
-    write_follow_config(dir.join("server.toml"), &server.follow_config());
-    let cluster_config = cluster.follow_config(async |port| port).await;
-    write_follow_config(dir.join("cluster.toml"), &cluster_config);
-    let config = cluster.node(NODE).config();
-    let copy = format!("copy --source server.toml --config {}", config.display());
-    run_follow(BINARY, &dir, &copy).await.expect("copy");
-    cluster.start_all().await;
+    cluster.write_follow_configs(&server).await;
+    cluster.copy_server_and_start().await;
     let mut new = cluster.node(NODE).root().await;
 
     assert_lenient_ddl_is_applied(&mut old, &mut new, "first").await;
@@ -66,6 +61,7 @@ async fn writes_move_only_to_an_equal_side() {
     edit_unlogged(&mut old, 2).await;
     assert_difference_blocks_switch(&dir, TO_SERVER, &mut new).await;
     assert_status_detects_two_writers(&dir, &server).await;
+    let cluster_config = cluster.follow_config(async |port| port).await;
     assert_cluster_is_not_a_server(&dir, &cluster_config).await;
     run_follow(BINARY, &dir, &format!("switch {TO_SERVER} --no-compare"))
         .await

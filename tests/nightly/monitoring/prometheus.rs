@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use quorate_mysqld::{UnpackedPackageDir, default_cache, fetch_debian_tool};
 use quorate_tests::{
-    Archiver, Cluster, ClusterOptions, RowWriter, SqlClient, eventually, free_ports, python_with,
+    Archiver, Cluster, ClusterOptions, RowWriter, eventually, free_ports, python_with,
 };
 use serde_json::Value;
 
@@ -211,10 +211,7 @@ async fn alerts_fire_for_a_killed_primary() {
     let binary = BINARY;
     let mut cluster = Cluster::start("monitoring", binary, ClusterOptions::default()).await;
     let ports = cluster.read_write_ports();
-    let mut sql = SqlClient::connect(ports[0]).await.expect("connect");
-    sql.run(RowWriter::CREATE_TABLE)
-        .await
-        .expect("create the table");
+    RowWriter::create_table(ports[0]).await;
     let _writer = RowWriter::start_throttled(ports, 4);
     let prometheus = Prometheus::start(&cluster).await;
     check_backup_age_metric(binary, &cluster, &prometheus).await;

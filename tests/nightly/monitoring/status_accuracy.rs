@@ -3,9 +3,7 @@
 
 use std::time::Duration;
 
-use quorate_tests::{
-    Cluster, ClusterOptions, ClusterStatus, RowWriter, Signal, SqlClient, eventually,
-};
+use quorate_tests::{Cluster, ClusterOptions, ClusterStatus, RowWriter, Signal, eventually};
 use quorate_types::NodeId;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -70,12 +68,7 @@ async fn overloaded_primary_stays_healthy_while_it_commits() {
     }
     let primary = wait_until_redundant(&cluster).await;
     let node = cluster.node(primary);
-    let mut sql = SqlClient::connect(node.ports.read_write)
-        .await
-        .expect("connect");
-    sql.run(RowWriter::CREATE_TABLE)
-        .await
-        .expect("create the table");
+    RowWriter::create_table(node.ports.read_write).await;
     let writer = RowWriter::start_throttled(vec![node.ports.read_write], 4);
     writer.wait_for_more_than(20, TIMEOUT).await;
     let mut sessions = Vec::new();

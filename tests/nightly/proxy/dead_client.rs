@@ -27,12 +27,11 @@ async fn transaction_is_rolled_back() {
     let mut sql = SqlClient::connect(port)
         .await
         .expect("failed to open a session");
-    for statement in [
+    sql.run_all(&[
         "CREATE TABLE app.held (id INT PRIMARY KEY, v INT NOT NULL)",
         "INSERT INTO app.held VALUES (1, 0)",
-    ] {
-        sql.run(statement).await.expect(statement);
-    }
+    ])
+    .await;
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/dead_client/vanish.py");
     run_as_root(Command::new(python).arg(script).arg(port.to_string()));
 

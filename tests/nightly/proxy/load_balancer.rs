@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use quorate_net::{BoxIo, Endpoint, Net, TokioNet};
 use quorate_tests::{
-    Cluster, ClusterOptions, Haproxy, NodeProcess, SqlClient, eventually, free_ports, mysql,
+    Cluster, ClusterOptions, Haproxy, NodeProcess, SqlClient, client_tool, eventually, free_ports,
+    mysql,
 };
 use quorate_types::NodeId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -164,12 +165,11 @@ async fn run_with_retry(port: u16, statement: &str) {
 /// Returns the client address that the server sees for a connection through `port`. Uses the
 /// `mysql` client, which sends connection attributes like most clients.
 async fn reported_client_ip(port: u16) -> String {
-    let mut client = mysql().await.tool("mysql");
-    client.args(["--host=127.0.0.1", "--user=app", "--password=app"]);
+    let mut client = client_tool(&mysql().await, "mysql", ("app", "app"), port);
     client.args(["--skip-column-names", "--execute", CLIENT_IP_QUERY]);
     // The proxy cannot add attributes if TLS terminates at mysqld.
     client.args(["--ssl-mode=DISABLED", "--get-server-public-key"]);
-    let output = client.arg(format!("--port={port}")).output();
+    let output = client.output();
     let output = output.expect("failed to run the mysql client");
     assert!(output.status.success(), "{output:?}");
     String::from_utf8_lossy(&output.stdout).into_owned()

@@ -112,12 +112,11 @@ async fn start_cluster() -> (Cluster, TempDir) {
     let cluster = Cluster::start("lost-answers", BINARY, options).await;
     let primary = cluster.wait_for_primary(TIMEOUT).await;
     let mut root = cluster.node(primary).root().await;
-    for sql in [
+    root.run_all(&[
         "SET GLOBAL log_bin_trust_function_creators = ON",
         "GRANT ALL ON *.* TO app WITH GRANT OPTION",
-    ] {
-        root.run(sql).await.expect(sql);
-    }
+    ])
+    .await;
     (cluster, dir)
 }
 

@@ -32,9 +32,9 @@ async fn sessions_move_to_another_replica() {
     let mut writer = SqlClient::connect(ports.read_write)
         .await
         .expect("failed to connect to the read-write port");
-    for sql in ["CREATE TABLE t (v INT)", "INSERT INTO t VALUES (0)"] {
-        writer.run(sql).await.expect(sql);
-    }
+    writer
+        .run_all(&["CREATE TABLE t (v INT)", "INSERT INTO t VALUES (0)"])
+        .await;
     cluster.wait_until_healthy(TIMEOUT).await;
 
     assert_status_names_a_pinned_session(&cluster, client_node).await;
@@ -139,9 +139,7 @@ async fn assert_all_read(cluster: &Cluster, readers: &mut [SqlClient], value: u6
 
 /// Asserts that `quorate status` warns about a pinned session, which a switchover would close.
 async fn assert_status_names_a_pinned_session(cluster: &Cluster, client_node: NodeId) {
-    let mut pinned = SqlClient::connect(cluster.node(client_node).ports.read_write)
-        .await
-        .expect("failed to open a session");
+    let mut pinned = cluster.connect(client_node).await;
     let created = pinned.run("CREATE TEMPORARY TABLE passing (v INT)").await;
     created.expect("failed to create a temporary table");
     let is_reported = eventually(TIMEOUT, async || {

@@ -7,7 +7,9 @@ mod xa;
 use std::time::Duration;
 
 use quorate_mysqld::MysqlInstallation;
-use quorate_tests::{Cluster, ClusterOptions, EntryPoint, SqlClient, Sysbench, eventually, mysql};
+use quorate_tests::{
+    Cluster, ClusterOptions, EntryPoint, SqlClient, Sysbench, client_tool, eventually, mysql,
+};
 use quorate_types::NodeId;
 
 use super::raw_session::{
@@ -244,21 +246,13 @@ fn run_scripts(
     sessions: &[(&str, bool)],
 ) -> Vec<Option<String>> {
     let run_script = |(sql, succeeds): &(&str, bool)| {
-        let output = mysql
-            .tool("mysql")
-            .args([
-                "--no-defaults",
-                "--host=127.0.0.1",
-                "--user=app",
-                "--password=app",
-            ])
+        let output = client_tool(mysql, "mysql", ("app", "app"), port)
             .args([
                 "--batch",
                 "--local-infile=1",
                 "--delimiter=//",
                 "--database=app",
             ])
-            .arg(format!("--port={port}"))
             .args(tls)
             .args(["--execute", sql])
             .output()

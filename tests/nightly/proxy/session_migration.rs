@@ -5,8 +5,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_tests::{
-    ClientScript, Cluster, SqlClient, Sysbench, SysbenchReport, assert_servers_equal, can_log_in,
-    eventually, mysql, python_with,
+    ClientScript, Cluster, Sysbench, SysbenchReport, assert_servers_equal, can_log_in, eventually,
+    mysql, python_with,
 };
 use quorate_types::NodeId;
 use tokio::time::Instant;
@@ -38,12 +38,11 @@ async fn sessions_survive_primary_changes() {
     let ca = certs.path().join("certs/ca.pem");
     let primary = cluster.wait_for_primary(TIMEOUT).await;
     let mut root = cluster.node(primary).root().await;
-    for table in [
+    root.run_all(&[
         "CREATE TABLE app.numbered (id INT AUTO_INCREMENT PRIMARY KEY, v INT)",
         "CREATE TABLE app.pooled (id INT AUTO_INCREMENT PRIMARY KEY, writer INT, v INT)",
-    ] {
-        root.run(table).await.expect(table);
-    }
+    ])
+    .await;
     cluster.wait_until_healthy(TIMEOUT).await;
 
     // The clients' node stays up, while the primary role moves between the other two nodes.
@@ -160,9 +159,7 @@ async fn check_pool_across_switchovers(
 ) {
     let pool = start_pool(cluster, python, client_node, ca);
     let primary = cluster.wait_for_primary(TIMEOUT).await;
-    let mut open = SqlClient::connect(cluster.node(client_node).ports.read_write)
-        .await
-        .expect("failed to open a session");
+    let mut open = cluster.connect(client_node).await;
     open.run("BEGIN")
         .await
         .expect("failed to begin a transaction");
@@ -203,9 +200,7 @@ async fn check_pool_across_crashes(
     client_node: NodeId,
     ca: &Path,
 ) {
-    let mut sql = SqlClient::connect(cluster.node(client_node).ports.read_write)
-        .await
-        .expect("failed to open a session");
+    let mut sql = cluster.connect(client_node).await;
     sql.run("TRUNCATE app.pooled")
         .await
         .expect("failed to truncate the table");
@@ -254,9 +249,7 @@ fn finish_pool(pool: ClientScript) -> [u64; 5] {
 
 /// Returns the total and the distinct number of rows in `app.pooled`.
 async fn count_rows(cluster: &Cluster, client_node: NodeId) -> [u64; 2] {
-    let mut sql = SqlClient::connect(cluster.node(client_node).ports.read_write)
-        .await
-        .expect("failed to open a session");
+    let mut sql = cluster.connect(client_node).await;
     let mut counts = [0; 2];
     for (count, expression) in counts.iter_mut().zip(["*", "DISTINCT writer, v"]) {
         let found = sql

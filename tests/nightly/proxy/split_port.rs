@@ -5,7 +5,9 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use quorate_mysqld::MysqlInstallation;
-use quorate_tests::{Cluster, Sysbench, SysbenchReport, assert_servers_equal, mysql, python_with};
+use quorate_tests::{
+    Cluster, Sysbench, SysbenchReport, assert_servers_equal, client_tool, mysql, python_with,
+};
 use quorate_types::NodeId;
 
 use crate::BINARY;
@@ -147,10 +149,8 @@ async fn point_select_throughput() {
     cluster.cache_app_password().await;
     // Sysbench does not use TLS, so the proxy must learn the password from another login.
     let mysql = mysql().await;
-    let mut client = mysql.tool("mysql");
-    client.args(["--no-defaults", "--protocol=TCP", "--host=127.0.0.1"]);
-    client.args(["--user=app", "--password=app", "--ssl-mode=REQUIRED"]);
-    client.args([format!("--port={split}"), "--execute=SELECT 1".to_owned()]);
+    let mut client = client_tool(&mysql, "mysql", ("app", "app"), split);
+    client.args(["--ssl-mode=REQUIRED", "--execute=SELECT 1"]);
     assert!(
         client
             .status()

@@ -168,16 +168,14 @@ async fn check_table_view_swaps(fixture: &SplitPortFixture, root: &mut SqlClient
         }));
     }
     for _ in 0..SWAPS {
-        for sql in [
+        root.run_all(&[
             "RENAME TABLE ids TO ids_table",
             "CREATE VIEW ids AS SELECT CONNECTION_ID() AS id FROM zero",
-        ] {
-            root.run(sql).await.expect(sql);
-        }
+        ])
+        .await;
         tokio::time::sleep(Duration::from_millis(300)).await;
-        for sql in ["DROP VIEW ids", "RENAME TABLE ids_table TO ids"] {
-            root.run(sql).await.expect(sql);
-        }
+        root.run_all(&["DROP VIEW ids", "RENAME TABLE ids_table TO ids"])
+            .await;
         // Wait until the proxy routes reads of the table to replicas again.
         tokio::time::sleep(Duration::from_millis(1500)).await;
     }

@@ -33,9 +33,8 @@ async fn long_read_is_retried_after_a_switchover_but_not_after_a_crash() {
         "REQUIRED"
     ));
     let mut root = cluster.node(client_node).root().await;
-    for sql in ["CREATE TABLE app.t (v INT PRIMARY KEY)", FILL] {
-        root.run(sql).await.expect(sql);
-    }
+    root.run_all(&["CREATE TABLE app.t (v INT PRIMARY KEY)", FILL])
+        .await;
     let split = split_ports
         [usize::try_from(client_node.0 - 1).expect("the node ID does not fit into usize")];
 

@@ -255,14 +255,13 @@ async fn write_errant_rows(cluster: &mut Cluster, nodes: &[NodeId], round: u64) 
         let mut sql = SqlClient::connect_root(&cluster.node(*node).socket())
             .await
             .expect("failed to connect as root on the Unix socket");
-        for statement in [
+        sql.run_all(&[
             "SET GLOBAL rpl_semi_sync_source_enabled=OFF",
             "SET GLOBAL read_only=OFF",
             &format!("REPLACE INTO app.by_hand VALUES ({node}, {round})"),
             "SET GLOBAL super_read_only=ON",
-        ] {
-            sql.run(statement).await.expect(statement);
-        }
+        ])
+        .await;
     }
     for node in nodes {
         cluster.node_mut(*node).start(false);

@@ -33,12 +33,7 @@ async fn is_cloned_automatically() {
     let binary = BINARY;
     let cluster = Cluster::start("errant-replica", binary, ClusterOptions::default()).await;
     let ports = cluster.read_write_ports();
-    let mut sql = SqlClient::connect(ports[0])
-        .await
-        .expect("failed to connect");
-    sql.run(RowWriter::CREATE_TABLE)
-        .await
-        .expect("failed to create the table");
+    RowWriter::create_table(ports[0]).await;
     let writer = RowWriter::start_throttled(ports, CLIENTS);
     tokio::time::sleep(Duration::from_secs(1)).await;
 
@@ -109,14 +104,13 @@ async fn make_errant_and_kill(node: &NodeProcess) {
 /// primary, commits it on one replica only, and rolls it back everywhere else.
 async fn commit_xa_on_replica(cluster: &Cluster, primary: NodeId, replica: NodeId) {
     let mut sql = cluster.node(primary).root().await;
-    for statement in [
+    sql.run_all(&[
         "XA START 'alone'",
         "INSERT INTO app.written VALUES (999000001, 'prepared')",
         "XA END 'alone'",
         "XA PREPARE 'alone'",
-    ] {
-        sql.run(statement).await.expect(statement);
-    }
+    ])
+    .await;
     let socket = cluster.node(replica).socket();
     // Reconnect on every attempt, because the replica is restarted before it applies the prepared
     // transaction.

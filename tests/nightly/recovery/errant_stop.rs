@@ -26,12 +26,7 @@ async fn server_waits_until_the_setting_changes() {
     };
     let mut cluster = Cluster::start("errant-stop", binary, options).await;
     let ports = cluster.read_write_ports();
-    let mut sql = SqlClient::connect(ports[0])
-        .await
-        .expect("failed to open a session");
-    sql.run(RowWriter::CREATE_TABLE)
-        .await
-        .expect("failed to create the table");
+    RowWriter::create_table(ports[0]).await;
     let primary = cluster.wait_for_primary(Duration::from_secs(10)).await;
     let node = cluster.others(primary)[0];
     make_errant(cluster.node(node)).await;

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use quorate_tests::{
-    Cluster, ClusterOptions, RowWriter, SqlClient, assert_no_clone_leftovers, assert_rows_survived,
+    Cluster, ClusterOptions, RowWriter, assert_no_clone_leftovers, assert_rows_survived,
     assert_servers_equal, copy_dir, messages, replace_dir,
 };
 use quorate_types::NodeId;
@@ -24,12 +24,7 @@ async fn foreign_or_outdated_datadir_is_cloned() {
     let binary = BINARY;
     let mut cluster = Cluster::start("foreign-folder", binary, ClusterOptions::default()).await;
     let ports = cluster.read_write_ports();
-    let mut sql = SqlClient::connect(ports[0])
-        .await
-        .expect("failed to open a session");
-    sql.run(RowWriter::CREATE_TABLE)
-        .await
-        .expect("failed to create the table");
+    RowWriter::create_table(ports[0]).await;
     let primary = cluster.wait_for_primary(Duration::from_secs(10)).await;
     let others = cluster.others(primary);
     let (node, other) = (others[0], others[1]);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate_config::Secrets;
 use quorate_tests::{
     Cluster, ClusterOptions, NodeProcess, RowWriter, Signal, SqlClient, SqlError,
-    assert_rows_survived, assert_servers_equal, eventually, messages,
+    assert_rows_survived, assert_servers_equal, client_tool, eventually, messages,
 };
 use quorate_types::NodeId;
 use serde_json::Value;
@@ -74,15 +74,18 @@ async fn log_status(node: &NodeProcess) -> Value {
 async fn read_feed_from_start(dir: &Path, node: &NodeProcess) -> (bool, String) {
     let secrets =
         Secrets::load(&dir.join("secrets.toml")).expect("failed to load the secrets file");
-    let mut command = quorate_tests::mysql().await.tool("mysqlbinlog");
+    let login = ("quorate_feed", secrets.feed.expose());
+    let mut command = client_tool(
+        &quorate_tests::mysql().await,
+        "mysqlbinlog",
+        login,
+        node.ports.feed,
+    );
     command
-        .args(["--no-defaults", "--host=127.0.0.1", "--to-last-log"])
-        .arg("--read-from-remote-source=BINLOG-DUMP-GTIDS")
         .args([
-            format!("--port={}", node.ports.feed),
-            "--user=quorate_feed".into(),
+            "--to-last-log",
+            "--read-from-remote-source=BINLOG-DUMP-GTIDS",
         ])
-        .arg(format!("--password={}", secrets.feed.expose()))
         .arg("quorate.000000");
     let output = command.output().expect("failed to run mysqlbinlog");
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -145,9 +148,7 @@ async fn check_log_budget_blocks_writes(cluster: &Cluster, primary: NodeId) -> u
         locked.expect("failed to lock the table that blocks the applier");
         locks.push(lock);
     }
-    let mut sql = SqlClient::connect(cluster.node(primary).ports.read_write)
-        .await
-        .expect("failed to open a session");
+    let mut sql = cluster.connect(primary).await;
     let mut rows = 0;
     let refused = loop {
         match insert_rows(&mut sql, rows, 10).await {
@@ -256,9 +257,7 @@ async fn purge_past(cluster: &Cluster, nodes: &[NodeId], sql: &mut SqlClient, pa
 async fn log_stays_within_its_limits_and_outdated_replicas_are_cloned() {
     let mut cluster = Cluster::start("purged", BINARY, options()).await;
     let primary = cluster.wait_for_primary(Duration::from_secs(10)).await;
-    let mut sql = SqlClient::connect(cluster.node(primary).ports.read_write)
-        .await
-        .expect("failed to open a session");
+    let mut sql = cluster.connect(primary).await;
     prepare_bulk_inserts(&cluster, primary, &mut sql).await;
     assert_oversized_txn_refused(&mut sql).await;
     assert_txn_size_limits(&cluster, primary).await;
@@ -325,12 +324,11 @@ async fn prepare_bulk_inserts(cluster: &Cluster, primary: NodeId, sql: &mut SqlC
     sql.run("SET SESSION group_concat_max_len = 1000000")
         .await
         .expect("failed to set the variable");
-    for table in [
+    sql.run_all(&[
         RowWriter::CREATE_TABLE,
         "CREATE TABLE app.bulk (id INT PRIMARY KEY, body MEDIUMTEXT)",
-    ] {
-        sql.run(table).await.expect(table);
-    }
+    ])
+    .await;
     run_sql(
         cluster.node(primary),
         "SET GLOBAL group_concat_max_len = 1000000",

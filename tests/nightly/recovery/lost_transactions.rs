@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use quorate_tests::{
-    Cluster, ClusterOptions, RowWriter, SqlClient, assert_rows_survived, assert_servers_equal,
-    copy_dir, eventually, replace_dir,
+    Cluster, ClusterOptions, RowWriter, assert_rows_survived, assert_servers_equal, copy_dir,
+    eventually, replace_dir,
 };
 use quorate_types::NodeId;
 
@@ -23,12 +23,7 @@ async fn former_primary_gets_its_own_transactions_from_the_feed() {
     // Take the snapshot from a replica: the data directory of a killed primary would have an
     // unaccepted tail.
     let node = cluster.others(first)[0];
-    let mut sql = SqlClient::connect(cluster.read_write_ports()[0])
-        .await
-        .expect("failed to open a session");
-    sql.run(RowWriter::CREATE_TABLE)
-        .await
-        .expect("failed to create the table");
+    RowWriter::create_table(cluster.read_write_ports()[0]).await;
     let writer = RowWriter::start_throttled(cluster.read_write_ports(), 2);
     tokio::time::sleep(LOAD_DURATION).await;
 

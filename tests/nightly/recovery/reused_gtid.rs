@@ -32,13 +32,7 @@ async fn purging_the_binlog_does_not_hide_the_reuse() {
 async fn reuse_gtid(purges: bool, expected: &str) {
     let cluster = Cluster::start("flush-takes", BINARY, ClusterOptions::default()).await;
     let ports = cluster.read_write_ports();
-    let mut sql = SqlClient::connect(ports[0])
-        .await
-        .expect("failed to open a session");
-    sql.run(RowWriter::CREATE_TABLE)
-        .await
-        .expect("failed to create the table");
-    drop(sql);
+    RowWriter::create_table(ports[0]).await;
     let writer = RowWriter::start(ports, 6);
     let mut victim = None;
     for _ in 0..KILLS_MAX {

@@ -11,7 +11,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use quorate_tests::{
-    Cluster, ClusterOptions, Signal, SqlClient, assert_servers_equal, eventually, messages,
+    Cluster, ClusterOptions, Signal, assert_servers_equal, eventually, messages,
     wait_for_binlog_text, wait_for_server_exit,
 };
 use quorate_types::NodeId;
@@ -118,15 +118,12 @@ async fn check_repair_precedes_start(
     units: &BTreeMap<NodeId, MockServiceUnit>,
     old: NodeId,
 ) {
-    let mut sql = SqlClient::connect(cluster.node(old).ports.read_write)
-        .await
-        .expect("failed to open a session");
-    for statement in [
+    let mut sql = cluster.connect(old).await;
+    sql.run_all(&[
         "CREATE TABLE app.kept (id INT PRIMARY KEY, note VARCHAR(64))",
         "INSERT INTO app.kept VALUES (1, 'a row that was accepted')",
-    ] {
-        sql.run(statement).await.expect(statement);
-    }
+    ])
+    .await;
     let datadir = cluster.node(old).dir.join("mysql");
     let mut waiting = cluster.node(old).root().await;
     cluster.links.isolate(old, true);

@@ -21,14 +21,13 @@ async fn replicas_are_cloned_while_the_primary_serves() {
     let primary = cluster.wait_for_primary(TIMEOUT).await;
     let others = cluster.others(primary);
     let mut root = cluster.node(primary).root().await;
-    for sql in [
+    root.run_all(&[
         "SET SESSION sql_log_bin = 0",
         "CREATE TABLE app.a (f INT UNIQUE)",
         "SET SESSION sql_log_bin = 1",
         "INSERT INTO app.a VALUES (1), (2)",
-    ] {
-        root.run(sql).await.expect(sql);
-    }
+    ])
+    .await;
     for id in &others {
         cluster
             .wait_for_role(*id, "cloning", "app.a", TIMEOUT)
@@ -41,9 +40,7 @@ async fn replicas_are_cloned_while_the_primary_serves() {
     {
         last += 1;
         create_and_drop_schema(&mut root, last).await;
-        let mut sql = SqlClient::connect(cluster.node(primary).ports.read_write)
-            .await
-            .expect("failed to connect to the read-write port during the clones");
+        let mut sql = cluster.connect(primary).await;
         sql.value("SELECT COUNT(*) FROM a")
             .await
             .expect("failed to run the query");

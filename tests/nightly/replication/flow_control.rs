@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use quorate_tests::{
-    Cluster, ClusterOptions, ClusterStatus, RowWriter, SqlClient, assert_rows_survived,
-    assert_servers_equal, eventually,
+    Cluster, ClusterOptions, ClusterStatus, RowWriter, assert_rows_survived, assert_servers_equal,
+    eventually,
 };
 use quorate_types::NodeId;
 use tokio::time::Instant;
@@ -35,12 +35,7 @@ async fn primary_slows_down_for_slow_replicas() {
     };
     let cluster = Cluster::start("flow-control", BINARY, options).await;
     let primary = cluster.wait_for_primary(TIMEOUT).await;
-    let mut sql = SqlClient::connect(cluster.node(primary).ports.read_write)
-        .await
-        .expect("failed to open a session");
-    sql.run(RowWriter::CREATE_TABLE)
-        .await
-        .expect("failed to create the table");
+    RowWriter::create_table(cluster.node(primary).ports.read_write).await;
     let port = cluster.node(primary).ports.read_write;
     let writer = RowWriter::start(vec![port], CLIENTS);
     let fast = measure_commit_rate(&writer, Duration::from_secs(3)).await;

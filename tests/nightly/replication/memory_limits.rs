@@ -61,14 +61,13 @@ impl LargeCommitFixture {
         let primary = cluster.wait_for_primary(Duration::from_secs(5)).await;
         let node = cluster.node(primary);
         let mut sql = node.root().await;
-        for statement in [
+        sql.run_all(&[
             "CREATE TABLE app.big (id INT PRIMARY KEY, v LONGTEXT)",
             // Collect all commits in one group. Otherwise the server would write only a few before
             // waiting for an ACK.
             "SET GLOBAL binlog_group_commit_sync_delay = 1000000",
-        ] {
-            sql.run(statement).await.expect(statement);
-        }
+        ])
+        .await;
         let start = Arc::new(Barrier::new(SESSIONS + 1));
         let accepted = Arc::new(AtomicUsize::new(0));
         let sessions = open_sessions(node, &start, &accepted).await;

@@ -69,13 +69,12 @@ async fn settings_of_the_primary_reach_all_servers() {
     cluster.wait_until_healthy(Duration::from_secs(60)).await;
     assert_settings_shared(&cluster).await;
     let mut root = cluster.node(replica).root().await;
-    for sql in [
+    root.run_all(&[
         "CREATE TABLE app.times (id INT PRIMARY KEY)",
         "INSERT INTO app.times VALUES (1)",
         "ALTER TABLE app.times ADD made DATETIME DEFAULT CURRENT_TIMESTAMP",
-    ] {
-        root.run(sql).await.expect(sql);
-    }
+    ])
+    .await;
     assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
 
     cluster.shut_down_nodes().await;

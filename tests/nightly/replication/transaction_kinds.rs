@@ -39,13 +39,12 @@ async fn create_schema(cluster: &Cluster, primary: NodeId) {
     let mut root = SqlClient::connect_root(&socket)
         .await
         .expect("failed to connect as root on the Unix socket");
-    for statement in [
+    root.run_all(&[
         "CREATE USER admin@'%' IDENTIFIED BY 'admin'",
         "GRANT ALL ON *.* TO admin@'%' WITH GRANT OPTION",
         "CREATE DATABASE kinds",
-    ] {
-        root.run(statement).await.expect(statement);
-    }
+    ])
+    .await;
 }
 
 async fn write_kind(kind: &TransactionKind, port: u16) {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use quorate_mysqld::MysqlInstallation;
 use quorate_net::{BoxIo, Endpoint, Net, TokioNet};
-use quorate_tests::{Cluster, ClusterOptions, client_port_tls_config, mysql};
+use quorate_tests::{Cluster, ClusterOptions, client_port_tls_config, client_tool, mysql};
 use quorate_types::NodeId;
 use tokio::io::{AsyncWriteExt, copy_bidirectional};
 use tokio::net::TcpSocket;
@@ -113,12 +113,8 @@ fn client_command(
     sql: &str,
 ) -> Command {
     let password = if user == "app" { "app" } else { "pw" };
-    let mut command = mysql.tool("mysql");
-    command
-        .args(["--no-defaults", "--protocol=TCP", "--host=127.0.0.1", "-N"])
-        .args([format!("--port={port}"), format!("--user={user}")])
-        .args([format!("--password={password}"), format!("--execute={sql}")])
-        .args(tls);
+    let mut command = client_tool(mysql, "mysql", (user, password), port);
+    command.arg("-N").arg(format!("--execute={sql}")).args(tls);
     command
 }
 

@@ -5,8 +5,8 @@
 use std::collections::BTreeSet;
 
 use quorate_tests::{
-    Cluster, ClusterOptions, ClusterStatus, Release, RowReader, RowWriter, SqlClient,
-    assert_rows_survived, assert_servers_equal, eventually, released_binary, run_quorate,
+    Cluster, ClusterOptions, ClusterStatus, Release, RowReader, RowWriter, assert_rows_survived,
+    assert_servers_equal, eventually, released_binary, run_quorate,
 };
 use quorate_types::NodeId;
 
@@ -54,12 +54,7 @@ async fn upgrade_downgrade_and_upgrade(release: Release) {
     let name = format!("upgrade-{}", release.commit);
     let mut cluster = Cluster::start(&name, &released, options).await;
     let ports = cluster.read_write_ports();
-    let mut sql = SqlClient::connect(ports[0])
-        .await
-        .expect("failed to open a session");
-    sql.run(RowWriter::CREATE_TABLE)
-        .await
-        .expect("failed to create the table");
+    RowWriter::create_table(ports[0]).await;
     let reader = RowReader::start(&cluster.read_only_ports(), &cluster.sockets());
     let writer = RowWriter::start_throttled(ports, CLIENTS);
 
