@@ -236,8 +236,10 @@ impl<N: Net, H: Host> SettingsSynchronizer<N, H> {
                 .then_some(())
                 .ok_or(SettingsOverrideError::OtherStatement);
         }
-        let temporary = &mut self.process.temporary;
-        temporary.apply(&self.context, session, request).await
+        let (temporary, barrier) = (&mut self.process.temporary, &mut self.process.barrier);
+        temporary
+            .apply(&self.context, session, request, &mut barrier.overridden)
+            .await
     }
 
     async fn check_settings(

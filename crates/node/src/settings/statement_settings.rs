@@ -37,7 +37,7 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout for reading the settings from the local mysqld. An account statement that waits for
 /// its commit may block the query.
 const READ_SETTINGS_TIMEOUT: Duration = Duration::from_millis(200);
-/// How long a node that was not ready is skipped, so that it does not delay each of many
+/// How long a node that was not ready is skipped while the settings stay the same, so that it does not delay each of many
 /// consecutive statements.
 const NOT_READY_BACKOFF: Duration = Duration::from_secs(5);
 
@@ -101,9 +101,10 @@ pub(crate) struct StatementSettingsSender<N, H: Host> {
 #[derive(Default)]
 struct SenderState {
     session: Option<AdminSession>,
-    /// The default settings at the previous statement, if all replicas were ready for it.
-    last_defaults: Option<SharedSettings>,
+    /// The default settings of the last request.
+    sent_defaults: SharedSettings,
     previous: Option<Gtid>,
+    /// The nodes that have not confirmed those settings, and when each was asked.
     not_ready: BTreeMap<NodeId, Instant>,
 }
 
@@ -168,16 +169,15 @@ impl<N: Net, H: Host> StatementSettingsSender<N, H> {
         if settings.iter().any(is_own) {
             tokio::spawn(close_tables_after(self.server.clone(), statement));
         }
-        if defaults.is_empty() || !needs_barrier && state.last_defaults.as_ref() == Some(&defaults)
-        {
+        let has_news = needs_barrier || state.sent_defaults != defaults;
+        if defaults.is_empty() || !has_news && state.not_ready.is_empty() {
             return Ok(());
         }
-        state.last_defaults = None;
-        // A node that misses the history would execute the statement without its barrier, so none is skipped then.
+        // A node that misses news would execute the statement with other settings, so none is skipped then.
         // A silent one is no longer listed as a replica after `REPORT_AGE_MAX`.
         state
             .not_ready
-            .retain(|_, since| !needs_barrier && since.elapsed() < NOT_READY_BACKOFF);
+            .retain(|_, since| !has_news && since.elapsed() < NOT_READY_BACKOFF);
         let mut targets = self.replicas();
         targets.retain(|node| !state.not_ready.contains_key(node));
         // The timeout may cancel the wait, so each node counts as not ready until it has responded.
@@ -187,6 +187,7 @@ impl<N: Net, H: Host> StatementSettingsSender<N, H> {
             .extend(targets.iter().map(|node| (*node, now)));
         let history = self.context.shared.settings_history.borrow().clone();
         let request = execute_with_request(&defaults, &history, previous);
+        state.sent_defaults = defaults;
         let send = |node| self.send_request(node, request.clone());
         let mut responses: FuturesUnordered<_> = targets.into_iter().map(send).collect();
         while let Some((node, response)) = responses.next().await {
@@ -199,7 +200,6 @@ impl<N: Net, H: Host> StatementSettingsSender<N, H> {
                 ),
             }
         }
-        state.last_defaults = state.not_ready.is_empty().then_some(defaults);
         Ok(())
     }
 

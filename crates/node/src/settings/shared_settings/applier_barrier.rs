@@ -28,8 +28,8 @@ pub(super) struct BarrierExecutor {
     /// The server's own stopword settings, while those of one statement's session may override them.
     /// Otherwise empty.
     saved_stopwords: SharedSettings,
-    /// The settings to which statements gave unusual values, and with which the applier may have opened tables.
-    overridden: BTreeSet<String>,
+    /// The settings to which statements or temporary overrides gave unusual values, with which the applier may have opened tables.
+    pub(super) overridden: BTreeSet<String>,
 }
 
 impl BarrierExecutor {

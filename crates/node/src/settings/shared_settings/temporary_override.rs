@@ -4,6 +4,7 @@
 //! not yet learned of a recent change to them. The request does not name the statement, so the
 //! override ends after a timeout. `applier_barrier` handles the settings of a client's session.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_mysqld::{AdminSession, AdminSessionError, SettingsHistory, SharedSettings};
@@ -97,12 +98,14 @@ impl TemporaryOverride {
         &self.original
     }
 
-    /// Begins or prolongs the override. The caller must exclude jobs.
+    /// Begins or prolongs the override. The caller must exclude jobs. If the applier's settings change, their names are
+    /// added to `overridden`, because open tables keep the old values.
     pub(super) async fn apply(
         &mut self,
         context: &NodeContext,
         session: &mut AdminSession,
         request: &OverrideRequest,
+        overridden: &mut BTreeSet<String>,
     ) -> Result<(), SettingsOverrideError> {
         let settings = &request.settings;
         if session.applier_uses_settings(settings).await? {
@@ -120,6 +123,7 @@ impl TemporaryOverride {
         if self.since.replace(Instant::now()).is_none() {
             self.original.clone_from(&current);
         }
+        overridden.extend(settings.keys().cloned());
         Ok(session.set_applier_settings(settings, &current).await?)
     }
 
