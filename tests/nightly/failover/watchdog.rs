@@ -53,6 +53,34 @@ async fn stalled_server_is_killed_only_when_another_can_take_over() {
     cluster.stop();
 }
 
+/// An account statement blocks every login until it has committed. The watchdog must not need one after a promotion.
+#[tokio::test(flavor = "multi_thread")]
+async fn new_primary_survives_a_slow_account_statement() {
+    let mut options = ClusterOptions::default();
+    options.timing += "probe_interval_ms = 400\nprobe_timeout_ms = 400\n";
+    let cluster = Cluster::start("watchdog-accounts", BINARY, options).await;
+    let mut primary = cluster.wait_for_primary(TIMEOUT).await;
+    // The statement must begin before the first ping, so one round could miss the fault.
+    for round in 0..4 {
+        cluster.wait_until_healthy(TIMEOUT).await;
+        let next = cluster.others(primary)[0];
+        let pid = cluster.node(next).mysqld_pid();
+        let switchover = ["switchover", "--to", &next.to_string()];
+        let switched = cluster.run_command(primary, &switchover).await;
+        switched.expect("switch over");
+        primary = next;
+        let mut root = cluster.node(primary).root().await;
+        root.run_all(&[
+            "SET GLOBAL binlog_group_commit_sync_delay = 1000000",
+            &format!("CREATE USER user{round}"),
+            "SET GLOBAL binlog_group_commit_sync_delay = 0",
+        ])
+        .await;
+        assert_eq!(cluster.node(primary).mysqld_pid(), pid);
+    }
+    cluster.stop();
+}
+
 async fn assert_survives_stall(cluster: &Cluster, primary: NodeId, session: &mut SqlClient) {
     let node = cluster.node(primary);
     let pid = node.mysqld_pid();

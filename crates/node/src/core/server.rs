@@ -70,6 +70,8 @@ pub(crate) struct ManagedServer<N, H: Host> {
     pub(crate) variables: ServerVariables,
     pub(crate) client_sessions: Arc<ClientSessions<N>>,
     pub(crate) guard_sessions: watch::Sender<GuardSessions>,
+    /// The id of the watchdog's session. A promotion keeps it, because a client's account statement could block a new login.
+    pub(crate) watchdog_session: watch::Sender<Option<u64>>,
     pub(crate) writability: Writability,
 }
 
@@ -101,6 +103,7 @@ impl<N: Net, H: Host> ManagedServer<N, H> {
             variables,
             client_sessions: Arc::new(sessions),
             guard_sessions: watch::Sender::default(),
+            watchdog_session: watch::Sender::default(),
             writability: Writability::new(before_writes),
         })
     }

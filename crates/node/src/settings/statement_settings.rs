@@ -19,7 +19,8 @@ use quorate_wire::v1::statements_server::Statements;
 use quorate_wire::v1::{AlterReply, AlterRequest, ExecuteWithReply, ExecuteWithRequest};
 use tokio::runtime::Handle;
 use tokio::sync::Mutex;
-use tokio::time::{Instant, timeout};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, timeout, timeout_at};
 use tonic::{Request, Response, Status};
 
 use crate::core::context::NodeContext;
@@ -80,6 +81,20 @@ async fn close_tables_after<N: Net, H: Host>(server: Arc<ManagedServer<N, H>>, s
     }
 }
 
+/// Returns the settings of the session that commits `ddl`, and the default settings of a new session.
+async fn read_settings(
+    session: &mut AdminSession,
+    ddl: Option<Gtid>,
+) -> Result<(SharedSettings, SharedSettings), ServerAccessError> {
+    let defaults = session.new_session_settings().await?;
+    let mut settings = defaults.clone();
+    match ddl {
+        Some(ddl) => settings = session.committing_session_settings(ddl, &defaults).await?,
+        None => settings.retain(|name, _| !is_session_scoped(name)),
+    }
+    Ok((settings, defaults))
+}
+
 /// An error in reading the settings of a statement's session from the local mysqld.
 #[derive(Debug, thiserror::Error)]
 enum ReadSettingsError {
@@ -98,9 +113,27 @@ pub(crate) struct StatementSettingsSender<N, H: Host> {
     state: Mutex<SenderState>,
 }
 
+/// A login that continues in the background. A client's account statement blocks every login while its commit waits for
+/// this module, so all statements together wait for one login only until its deadline.
+struct PendingLogin {
+    task: JoinHandle<Result<AdminSession, ServerAccessError>>,
+    deadline: Instant,
+}
+
+impl PendingLogin {
+    fn start<N: Net, H: Host>(server: &Arc<ManagedServer<N, H>>) -> Self {
+        let server = server.clone();
+        Self {
+            task: tokio::spawn(async move { server.session().await }),
+            deadline: Instant::now() + READ_SETTINGS_TIMEOUT,
+        }
+    }
+}
+
 #[derive(Default)]
 struct SenderState {
     session: Option<AdminSession>,
+    login: Option<PendingLogin>,
     /// The default settings of the last request.
     sent_defaults: SharedSettings,
     previous: Option<Gtid>,
@@ -113,20 +146,16 @@ impl<N: Net, H: Host> StatementSettingsSender<N, H> {
         context: &Arc<NodeContext>,
         server: &Arc<ManagedServer<N, H>>,
     ) -> Arc<Self> {
-        let sender = Arc::new(Self {
+        Arc::new(Self {
             context: context.clone(),
             server: server.clone(),
             runtime: Handle::current(),
-            state: Mutex::default(),
-        });
-        // Log in now, before clients can write. Later a client's account statement could block every
-        // login while its commit waits for this code.
-        let connecting = sender.clone();
-        tokio::spawn(async move {
-            let mut state = connecting.state.lock().await;
-            state.session = connecting.server.session().await.ok();
-        });
-        sender
+            state: Mutex::new(SenderState {
+                // Log in now, before clients can write.
+                login: Some(PendingLogin::start(server)),
+                ..SenderState::default()
+            }),
+        })
     }
 
     /// Sends the settings for a statement to the replicas: those of the client's session, or the
@@ -154,9 +183,9 @@ impl<N: Net, H: Host> StatementSettingsSender<N, H> {
     ) -> Result<(), ReadSettingsError> {
         let ddl = is_table_ddl.then_some(statement);
         let mut state = self.state.lock().await;
-        let cached = state.session.take();
-        let result = timeout(READ_SETTINGS_TIMEOUT, self.read_settings(cached, ddl)).await;
-        let (session, settings, defaults) = result.map_err(|_| ReadSettingsError::Timeout)??;
+        let mut session = self.take_session(&mut state).await?;
+        let result = timeout(READ_SETTINGS_TIMEOUT, read_settings(&mut session, ddl)).await;
+        let (settings, defaults) = result.map_err(|_| ReadSettingsError::Timeout)??;
         state.session = Some(session);
         // Each node finds this session's settings in the history when its feed reaches the
         // statement.
@@ -203,21 +232,21 @@ impl<N: Net, H: Host> StatementSettingsSender<N, H> {
         Ok(())
     }
 
-    /// Returns the control session, the settings of the session that commits `ddl`, and the default settings
-    /// of a new session.
-    async fn read_settings(
+    /// Takes the control session out of `state`, or logs in.
+    async fn take_session(
         &self,
-        cached: Option<AdminSession>,
-        ddl: Option<Gtid>,
-    ) -> Result<(AdminSession, SharedSettings, SharedSettings), ServerAccessError> {
-        let mut session = self.server.reuse_or_connect(cached).await?;
-        let defaults = session.new_session_settings().await?;
-        let mut settings = defaults.clone();
-        match ddl {
-            Some(ddl) => settings = session.committing_session_settings(ddl, &defaults).await?,
-            None => settings.retain(|name, _| !is_session_scoped(name)),
+        state: &mut SenderState,
+    ) -> Result<AdminSession, ReadSettingsError> {
+        if let Some(session) = state.session.take() {
+            return Ok(session);
         }
-        Ok((session, settings, defaults))
+        let login = state
+            .login
+            .get_or_insert_with(|| PendingLogin::start(&self.server));
+        let result = timeout_at(login.deadline, &mut login.task).await;
+        let joined = result.map_err(|_| ReadSettingsError::Timeout)?;
+        state.login = None;
+        Ok(joined.map_err(|_| ReadSettingsError::Timeout)??)
     }
 
     fn replicas(&self) -> Vec<NodeId> {

@@ -184,6 +184,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         let keep: Vec<u64> = spare
             .into_iter()
             .chain(guards.into_iter().flatten())
+            .chain(*self.server.watchdog_session.borrow())
             .chain([u64::from(capture)])
             .collect();
         let needs_rotation = state.host.with_binlogs(is_current_file_large).await;

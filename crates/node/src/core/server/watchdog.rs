@@ -88,6 +88,7 @@ pub(crate) async fn watch<N: Net, H: Host>(
         context.clock.sleep_aligned(interval).await;
         let Some(process) = watched_process(&context, &server) else {
             session = None;
+            set_if_changed(&server.watchdog_session, None);
             continue;
         };
         let is_replica = context.phase() == MysqldLifecycleState::Replica;
@@ -102,6 +103,7 @@ pub(crate) async fn watch<N: Net, H: Host>(
             () = wait_for_hang(&context, &server, &process, &refusals) => None,
         };
         let id = session.as_ref().map(AdminSession::id);
+        set_if_changed(&server.watchdog_session, id);
         if let Some((previous_id, at)) = previous
             && Some(previous_id) == id
         {
