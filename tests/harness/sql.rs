@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, InfileData, Opts, OptsBuilder, Row};
+use quorate_mysqld::CONTROL_USER;
 use quorate_types::GtidSet;
 
 /// The reason why a statement did not succeed.
@@ -141,6 +142,20 @@ impl SqlClient {
         let query = "SELECT id FROM performance_schema.processlist \
                      WHERE state LIKE '%semi-sync ACK%'";
         Ok(self.rows(query).await?.len())
+    }
+
+    /// Closes the node's idle sessions on this server, as a tool such as pt-kill does.
+    pub async fn kill_idle_control_sessions(&mut self) {
+        let query = format!(
+            "SELECT id FROM performance_schema.processlist \
+             WHERE user = '{CONTROL_USER}' AND command = 'Sleep'"
+        );
+        let sessions = self.rows(&query).await.expect("list the sessions");
+        assert!(!sessions.is_empty(), "the node has no idle session");
+        for session in sessions {
+            // A session may have ended by itself.
+            let _ = self.run(&format!("KILL {}", session[0])).await;
+        }
     }
 
     pub async fn gtid_executed(&mut self) -> GtidSet {

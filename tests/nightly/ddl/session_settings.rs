@@ -99,6 +99,34 @@ async fn computed_columns_match_on_all_servers() {
     cluster.stop();
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn settings_reach_the_replicas_after_the_nodes_sessions_were_killed() {
+    let cluster = Cluster::start("definitions-killed", BINARY, ClusterOptions::default()).await;
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
+    let mut client = connect(&cluster, primary).await;
+    client
+        .run_all(&[
+            "CREATE TABLE parts (id INT PRIMARY KEY, a INT, b INT)",
+            "INSERT INTO parts VALUES (1, 1, 3)",
+            "SET SESSION div_precision_increment = 12",
+        ])
+        .await;
+    let mut root = cluster.node(primary).root().await;
+    root.kill_idle_control_sessions().await;
+    let alter = "ALTER TABLE parts ADD c DECIMAL(40, 20) AS (a / b) STORED";
+    client.run(alter).await.expect(alter);
+    let (gtids, value) = (root.gtid_executed().await, "SELECT c FROM app.parts");
+    let expected = client.value(value).await.expect("read the value");
+    for replica in cluster.others(primary) {
+        // A later check would replace a different replica with a clone, so read it at once.
+        let mut root = cluster.node(replica).root().await;
+        let wait = format!("DO WAIT_FOR_EXECUTED_GTID_SET('{gtids}')");
+        root.run(&wait).await.expect("wait for the DDL");
+        assert_eq!(root.value(value).await.expect("read the value"), expected);
+    }
+    cluster.stop();
+}
+
 /// A primary may fail before it has notified another node of the tables that need a consistency
 /// check after DDL. The next primary must then find that DDL in the Raft log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -114,7 +114,7 @@ pub(crate) struct StatementSettingsSender<N, H: Host> {
 }
 
 /// A login that continues in the background. A client's account statement blocks every login while its commit waits for
-/// this module, so all statements together wait for one login only until its deadline.
+/// this module, so all statements other than table DDL wait for one login only until its deadline.
 struct PendingLogin {
     task: JoinHandle<Result<AdminSession, ServerAccessError>>,
     deadline: Instant,
@@ -183,10 +183,11 @@ impl<N: Net, H: Host> StatementSettingsSender<N, H> {
     ) -> Result<(), ReadSettingsError> {
         let ddl = is_table_ddl.then_some(statement);
         let mut state = self.state.lock().await;
-        let mut session = self.take_session(&mut state).await?;
-        let result = timeout(READ_SETTINGS_TIMEOUT, read_settings(&mut session, ddl)).await;
-        let (settings, defaults) = result.map_err(|_| ReadSettingsError::Timeout)??;
-        state.session = Some(session);
+        let (settings, defaults) = match self.read_settings(&mut state, ddl).await {
+            // The session may have been killed, or its login may have failed long ago.
+            Err(ReadSettingsError::Server(_)) => self.read_settings(&mut state, ddl).await?,
+            result => result?,
+        };
         // Each node finds this session's settings in the history when its feed reaches the
         // statement.
         let needs_barrier =
@@ -198,15 +199,15 @@ impl<N: Net, H: Host> StatementSettingsSender<N, H> {
         if settings.iter().any(is_own) {
             tokio::spawn(close_tables_after(self.server.clone(), statement));
         }
-        let has_news = needs_barrier || state.sent_defaults != defaults;
-        if defaults.is_empty() || !has_news && state.not_ready.is_empty() {
+        let has_changed = needs_barrier || state.sent_defaults != defaults;
+        if defaults.is_empty() || !has_changed && state.not_ready.is_empty() {
             return Ok(());
         }
-        // A node that misses news would execute the statement with other settings, so none is skipped then.
+        // A node that misses a change would execute the statement with other settings, so none is skipped then.
         // A silent one is no longer listed as a replica after `REPORT_AGE_MAX`.
         state
             .not_ready
-            .retain(|_, since| !has_news && since.elapsed() < NOT_READY_BACKOFF);
+            .retain(|_, since| !has_changed && since.elapsed() < NOT_READY_BACKOFF);
         let mut targets = self.replicas();
         targets.retain(|node| !state.not_ready.contains_key(node));
         // The timeout may cancel the wait, so each node counts as not ready until it has responded.
@@ -232,10 +233,24 @@ impl<N: Net, H: Host> StatementSettingsSender<N, H> {
         Ok(())
     }
 
+    /// Reads the settings on the control session. After an error, the next call logs in again.
+    async fn read_settings(
+        &self,
+        state: &mut SenderState,
+        ddl: Option<Gtid>,
+    ) -> Result<(SharedSettings, SharedSettings), ReadSettingsError> {
+        let mut session = self.take_session(state, ddl.is_some()).await?;
+        let result = timeout(READ_SETTINGS_TIMEOUT, read_settings(&mut session, ddl)).await;
+        let settings = result.map_err(|_| ReadSettingsError::Timeout)??;
+        state.session = Some(session);
+        Ok(settings)
+    }
+
     /// Takes the control session out of `state`, or logs in.
     async fn take_session(
         &self,
         state: &mut SenderState,
+        is_table_ddl: bool,
     ) -> Result<AdminSession, ReadSettingsError> {
         if let Some(session) = state.session.take() {
             return Ok(session);
@@ -243,7 +258,12 @@ impl<N: Net, H: Host> StatementSettingsSender<N, H> {
         let login = state
             .login
             .get_or_insert_with(|| PendingLogin::start(&self.server));
-        let result = timeout_at(login.deadline, &mut login.task).await;
+        // Table DDL does not block logins itself, and its rows can depend on the settings.
+        let deadline = match is_table_ddl {
+            true => Instant::now() + READ_SETTINGS_TIMEOUT,
+            false => login.deadline,
+        };
+        let result = timeout_at(deadline, &mut login.task).await;
         let joined = result.map_err(|_| ReadSettingsError::Timeout)?;
         state.login = None;
         Ok(joined.map_err(|_| ReadSettingsError::Timeout)??)
