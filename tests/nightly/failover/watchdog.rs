@@ -57,7 +57,7 @@ async fn stalled_server_is_killed_only_when_another_can_take_over() {
 #[tokio::test(flavor = "multi_thread")]
 async fn new_primary_survives_a_slow_account_statement() {
     let mut options = ClusterOptions::default();
-    options.timing += "probe_interval_ms = 400\nprobe_timeout_ms = 400\n";
+    options.timing += "probe_interval_ms = 200\nprobe_timeout_ms = 600\n";
     let cluster = Cluster::start("watchdog-accounts", BINARY, options).await;
     let mut primary = cluster.wait_for_primary(TIMEOUT).await;
     // The statement must begin before the first ping, so one round could miss the fault.
@@ -70,6 +70,9 @@ async fn new_primary_survives_a_slow_account_statement() {
         switched.expect("switch over");
         primary = next;
         let mut root = cluster.node(primary).root().await;
+        if round % 2 == 1 {
+            root.kill_idle_control_sessions().await;
+        }
         root.run_all(&[
             "SET GLOBAL binlog_group_commit_sync_delay = 1000000",
             &format!("CREATE USER user{round}"),

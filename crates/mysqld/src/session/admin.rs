@@ -8,7 +8,7 @@ use std::str::FromStr;
 use quorate_mysql_wire::{
     ConnectError, ConnectOptions, Connection, QueryError, QueryResult, Row, ServerError,
 };
-use quorate_net::{Endpoint, Net};
+use quorate_net::{BoxIo, Endpoint, Net};
 pub(crate) use quorate_sql::{SYSTEM_SCHEMAS, quote, quote_name};
 use quorate_types::{GtidSet, Uuid};
 
@@ -146,6 +146,15 @@ impl AdminSession {
             source,
         };
         let io = net.connect(endpoint).await.map_err(connect_error)?;
+        Self::log_in(io, endpoint, options).await
+    }
+
+    /// Logs in on `io`, a new connection to `endpoint`.
+    pub async fn log_in(
+        io: BoxIo,
+        endpoint: &Endpoint,
+        options: &ConnectOptions,
+    ) -> Result<Self, AdminSessionError> {
         let connection = Connection::connect(io, options).await;
         let connection = connection.map_err(|source| AdminSessionError::Login {
             endpoint: endpoint.clone(),

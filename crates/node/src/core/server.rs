@@ -23,6 +23,7 @@ pub(crate) mod variables;
 pub(crate) mod watchdog;
 pub(crate) mod writability;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -49,9 +50,13 @@ use crate::core::hooks::BeforeWrites;
 /// The timeout for a request that returns almost immediately unless something is wrong.
 pub(crate) const SERVER_RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The connection ids of the sessions that detect commits bypassing the log. A promotion must not
-/// close them.
-pub(crate) type GuardSessions = [Option<u64>; 2];
+/// A task whose session a promotion must keep open, because a client's account statement could block its next login.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum ServerMonitor {
+    SemiSyncVariables,
+    SemiSyncStatus,
+    Watchdog,
+}
 
 /// The handles and state for this node's mysqld, shared by the monitoring tasks and the jobs.
 pub(crate) struct ManagedServer<N, H: Host> {
@@ -69,9 +74,8 @@ pub(crate) struct ManagedServer<N, H: Host> {
     pub(crate) gtid_reuse_check: GtidReuseCheck<H::Process>,
     pub(crate) variables: ServerVariables,
     pub(crate) client_sessions: Arc<ClientSessions<N>>,
-    pub(crate) guard_sessions: watch::Sender<GuardSessions>,
-    /// The id of the watchdog's session. A promotion keeps it, because a client's account statement could block a new login.
-    pub(crate) watchdog_session: watch::Sender<Option<u64>>,
+    /// The connection id of each monitor's session.
+    monitor_sessions: watch::Sender<BTreeMap<ServerMonitor, Option<u64>>>,
     pub(crate) writability: Writability,
 }
 
@@ -102,10 +106,20 @@ impl<N: Net, H: Host> ManagedServer<N, H> {
             gtid_reuse_check: GtidReuseCheck::default(),
             variables,
             client_sessions: Arc::new(sessions),
-            guard_sessions: watch::Sender::default(),
-            watchdog_session: watch::Sender::default(),
+            monitor_sessions: watch::Sender::default(),
             writability: Writability::new(before_writes),
         })
+    }
+
+    pub(crate) fn register_session(&self, monitor: ServerMonitor, session: Option<&AdminSession>) {
+        self.monitor_sessions.send_modify(|ids| {
+            ids.insert(monitor, session.map(AdminSession::id));
+        });
+    }
+
+    pub(crate) fn monitor_session_ids(&self) -> Vec<u64> {
+        let ids = self.monitor_sessions.borrow();
+        ids.values().flatten().copied().collect()
     }
 
     /// Creates the initial state that the jobs work on.

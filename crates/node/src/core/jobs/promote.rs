@@ -180,18 +180,16 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         capture: u32,
     ) -> Result<(), JobError> {
         let spare = state.spare.as_ref().map(AdminSession::id);
-        let guards = *self.server.guard_sessions.borrow();
-        let keep: Vec<u64> = spare
-            .into_iter()
-            .chain(guards.into_iter().flatten())
-            .chain(*self.server.watchdog_session.borrow())
-            .chain([u64::from(capture)])
-            .collect();
+        // After a repair, a monitor may log in during the promotion.
+        let keep = || -> Vec<u64> {
+            let monitors = self.server.monitor_session_ids().into_iter();
+            monitors.chain(spare).chain([u64::from(capture)]).collect()
+        };
         let needs_rotation = state.host.with_binlogs(is_current_file_large).await;
         let session = state.session().await?;
         // Let the sessions close while replication stops. Any that connect meanwhile are closed
         // below.
-        session.kill_other_sessions(&keep).await?;
+        session.kill_other_sessions(&keep()).await?;
         self.report_promotion_progress(id).await;
         session.stop_replication().await?;
         self.report_promotion_progress(id).await;
@@ -205,7 +203,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         let cluster_settings = self.context.shared.settings.borrow().clone();
         // Apply the shared settings now, so that the very first client sees them.
         session.apply_shared_settings(&cluster_settings).await?;
-        while session.kill_other_sessions(&keep).await? > 0 {
+        while session.kill_other_sessions(&keep()).await? > 0 {
             tokio::time::sleep(SESSION_POLL_INTERVAL).await;
         }
         if needs_rotation {

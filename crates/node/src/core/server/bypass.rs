@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use crate::core::context::NodeContext;
 use crate::core::server::state::is_same_process;
-use crate::core::server::{ManagedServer, SERVER_RESPONSE_TIMEOUT};
+use crate::core::server::{ManagedServer, SERVER_RESPONSE_TIMEOUT, ServerMonitor};
 use crate::core::shared_state::NodeRoleStatus;
 use crate::tasks::BackgroundTasks;
 
@@ -47,9 +47,11 @@ async fn watch<N: Net, H: Host>(
     server: Arc<ManagedServer<N, H>>,
     kind: SemiSyncPollTarget,
 ) {
-    let interval = match kind {
-        SemiSyncPollTarget::Variables => VARIABLES_POLL_INTERVAL,
-        SemiSyncPollTarget::Status => STATUS_POLL_INTERVAL,
+    let (interval, monitor) = match kind {
+        SemiSyncPollTarget::Variables => {
+            (VARIABLES_POLL_INTERVAL, ServerMonitor::SemiSyncVariables)
+        }
+        SemiSyncPollTarget::Status => (STATUS_POLL_INTERVAL, ServerMonitor::SemiSyncStatus),
     };
     let (mut running, mut control) = (
         server.running.subscribe(),
@@ -80,10 +82,7 @@ async fn watch<N: Net, H: Host>(
         // blocks every login.
         if session.is_none() {
             session = server.session().await.ok();
-            let id = session.as_ref().map(AdminSession::id);
-            server
-                .guard_sessions
-                .send_modify(|ids| ids[kind as usize] = id);
+            server.register_session(monitor, session.as_ref());
         }
         let Some(epoch) = guarded_epoch(&control.borrow()) else {
             continue;

@@ -9,8 +9,9 @@ use quorate_mysql_wire::{
     RequestedBinlogChecksum,
 };
 use quorate_mysqld::{AdminSession, AdminSessionError, CAPTURE_USER, CONTROL_USER};
-use quorate_net::{Endpoint, Net};
+use quorate_net::{BoxIo, Endpoint, Net};
 use quorate_types::{Secret, Uuid};
+use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::time::timeout;
 
 /// The timeout for a login on mysqld's socket. A slower login means that logins are blocked or that
@@ -88,7 +89,25 @@ impl ServerConnector {
             .await
     }
 
-    /// Logs in as `root_session`, which has no password on the socket of a server that Quorate initialized.
+    /// Like [`Self::control_session`], and calls `on_greeting` once mysqld has sent its first bytes.
+    pub(crate) async fn control_session_observed(
+        &self,
+        net: &impl Net,
+        on_greeting: impl FnOnce(),
+    ) -> Result<AdminSession, ServerAccessError> {
+        let options = Self::connect_options(CONTROL_USER, &self.control_password);
+        let open = async {
+            let io = net.connect(&self.socket).await;
+            let mut io = BufReader::new(io.map_err(ServerAccessError::Connect)?);
+            if io.fill_buf().await.is_ok_and(|bytes| !bytes.is_empty()) {
+                on_greeting();
+            }
+            Ok(AdminSession::log_in(BoxIo::new(io), &self.socket, &options).await?)
+        };
+        with_timeout("logging in to mysqld", LOGIN_TIMEOUT, open).await
+    }
+
+    /// Logs in as `root`, which has no password on the socket of a server that Quorate initialized.
     pub(crate) async fn root_session(
         &self,
         net: &impl Net,

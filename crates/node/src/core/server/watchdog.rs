@@ -6,11 +6,11 @@
 
 use std::io::ErrorKind;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use quorate_config::TimingConfig;
-use quorate_mysqld::{AdminSession, AdminSessionError, Host};
+use quorate_mysqld::{AdminSession, Host};
 use quorate_net::Net;
 use quorate_role::{MysqldHealthEvent, MysqldLifecycleState, RoleInput};
 use quorate_types::TakeoverPurpose;
@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep};
 use crate::core::context::NodeContext;
 use crate::core::server::connector::ServerAccessError;
 use crate::core::server::state::is_same_process;
-use crate::core::server::{ManagedServer, SERVER_RESPONSE_TIMEOUT};
+use crate::core::server::{ManagedServer, SERVER_RESPONSE_TIMEOUT, ServerMonitor};
 use crate::core::shared_state::set_if_changed;
 
 /// The status message of a server that neither responds to pings nor commits.
@@ -34,6 +34,15 @@ const LAST_SERVER_FACTOR: u32 = 60;
 const SHUTDOWN_REFUSALS: u32 = 2;
 /// Noticing a shutdown takes up to five intervals, so a longer `timing.probe_interval` must not count here.
 const INTERVAL_MAX: Duration = Duration::from_millis(500);
+
+/// What the attempts to log in have shown during one ping.
+#[derive(Debug, Default)]
+struct LoginSigns {
+    /// How often nothing listened on the socket.
+    refusals: AtomicU32,
+    /// Whether mysqld has greeted the current attempt. An account statement blocks the rest of a login until its commit.
+    is_greeted: AtomicBool,
+}
 
 /// Measures a stall, leaving out the time in which the sidecar itself did not run.
 ///
@@ -88,7 +97,7 @@ pub(crate) async fn watch<N: Net, H: Host>(
         context.clock.sleep_aligned(interval).await;
         let Some(process) = watched_process(&context, &server) else {
             session = None;
-            set_if_changed(&server.watchdog_session, None);
+            server.register_session(ServerMonitor::Watchdog, None);
             continue;
         };
         let is_replica = context.phase() == MysqldLifecycleState::Replica;
@@ -96,14 +105,13 @@ pub(crate) async fn watch<N: Net, H: Host>(
             continue;
         }
         pinged_at = Instant::now();
-        let (refusals, sent_at) = (AtomicU32::new(0), context.clock.boot_time());
+        let (signs, sent_at) = (LoginSigns::default(), context.clock.boot_time());
         session = tokio::select! {
             biased;
-            session = ping(&server, session.take(), interval, &refusals) => Some(session),
-            () = wait_for_hang(&context, &server, &process, &refusals) => None,
+            session = ping(&server, session.take(), interval, &signs) => Some(session),
+            () = wait_for_hang(&context, &server, &process, &signs) => None,
         };
         let id = session.as_ref().map(AdminSession::id);
-        set_if_changed(&server.watchdog_session, id);
         if let Some((previous_id, at)) = previous
             && Some(previous_id) == id
         {
@@ -127,28 +135,39 @@ fn watched_process<N: Net, H: Host>(
     }
 }
 
-/// Returns the session once mysqld has responded to a ping. Reconnects after errors, and counts in `refusals` how often
-/// nothing listened on the socket.
+/// Returns the session once mysqld has responded to a ping. Reconnects after errors.
 async fn ping<N: Net, H: Host>(
     server: &ManagedServer<N, H>,
     mut cached: Option<AdminSession>,
     retry_interval: Duration,
-    refusals: &AtomicU32,
+    signs: &LoginSigns,
 ) -> AdminSession {
     loop {
-        match server.reuse_or_connect(cached.take()).await {
+        let on_greeting = || signs.is_greeted.store(true, Ordering::Relaxed);
+        let login = match cached.take() {
+            Some(session) => Ok(session),
+            None => {
+                server
+                    .connector
+                    .control_session_observed(&server.net, on_greeting)
+                    .await
+            }
+        };
+        signs.is_greeted.store(false, Ordering::Relaxed);
+        match login {
             Ok(mut session) => {
+                server.register_session(ServerMonitor::Watchdog, Some(&session));
                 if session.probe().await.is_ok() {
                     return session;
                 }
             }
-            Err(ServerAccessError::Control(AdminSessionError::Connect { source, .. }))
+            Err(ServerAccessError::Connect(source))
                 if matches!(
                     source.kind(),
                     ErrorKind::NotFound | ErrorKind::ConnectionRefused
                 ) =>
             {
-                refusals.fetch_add(1, Ordering::Relaxed);
+                signs.refusals.fetch_add(1, Ordering::Relaxed);
             }
             Err(_) => {}
         }
@@ -161,20 +180,22 @@ async fn wait_for_hang<N: Net, H: Host>(
     context: &NodeContext,
     server: &ManagedServer<N, H>,
     process: &Arc<H::Process>,
-    refusals: &AtomicU32,
+    signs: &LoginSigns,
 ) {
     let timing = &context.config.timing;
     let interval = timing.probe_interval.min(INTERVAL_MAX);
     let mut timer = StallTimer::new(Instant::now());
     let mut accepted = context.accepted();
     let mut has_warned = false;
+    // Without a session, the gate eventually holds back all responses, so greetings cannot count forever.
+    let greetings_count_until = Instant::now() + timing.probe_timeout * LAST_SERVER_FACTOR;
     loop {
         sleep(interval).await;
         if !is_same_process(Some(process), watched_process(context, server).as_ref()) {
             return;
         }
         let phase = context.phase();
-        if refusals.load(Ordering::Relaxed) >= SHUTDOWN_REFUSALS
+        if signs.refusals.load(Ordering::Relaxed) >= SHUTDOWN_REFUSALS
             && phase != MysqldLifecycleState::Replica
         {
             tracing::warn!(
@@ -190,6 +211,9 @@ async fn wait_for_hang<N: Net, H: Host>(
         ) && before != accepted
         {
             // A primary that commits is overloaded, not hung.
+            timer = StallTimer::new(Instant::now());
+        }
+        if signs.is_greeted.load(Ordering::Relaxed) && Instant::now() < greetings_count_until {
             timer = StallTimer::new(Instant::now());
         }
         let stall = timer.tick(interval, Instant::now());
