@@ -246,6 +246,9 @@ impl FaultInjector {
             _ if cluster.links.machines().is_some() => TrafficMode::Pass,
             _ => TrafficMode::Delay(self.random_duration(5, 40)),
         };
+        if let TrafficMode::Delay(delay) = self.link_latency {
+            self.log(&format!("links carry at most 64 KiB every {delay:?}"));
+        }
         self.apply_link_latency(cluster);
     }
 

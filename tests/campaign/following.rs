@@ -83,17 +83,7 @@ pub(crate) async fn run(
     let cluster_config = cluster.follow_config(async |port| port).await;
     write_follow_config(dir.join(follower.file), &cluster_config);
     let writer = RowWriter::start_throttled([&source.ports[..], &follower.ports[..]].concat(), 8);
-    let first = cluster
-        .nodes
-        .values()
-        .next()
-        .expect("the cluster has no nodes");
-    let copy = format!(
-        "copy --source server.toml --config {}",
-        first.config().display()
-    );
-    run_follow(binary, &dir, &copy).await.map_err(Violation)?;
-    cluster.start_all().await;
+    cluster.copy_server_and_start().await;
 
     let faults = FaultInjector::new(seed, ClientHistory::default());
     let mut test = FollowingTest {

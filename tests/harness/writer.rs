@@ -29,7 +29,7 @@ pub struct WriteOutcomes {
     pub sent_at: Vec<Instant>,
     /// The number of connections that were opened, including each client's first one.
     pub reconnects: u64,
-    /// When the clients were told to stop. `None` while they run.
+    /// When the stop was requested. `None` while they run.
     pub stopped_at: Option<Instant>,
 }
 
