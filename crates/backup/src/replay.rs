@@ -118,9 +118,10 @@ fn print_plan(plan: &RestorePlan) {
     match plan.last_transaction {
         Some((gtid, at)) => {
             let (files, at) = (plan.files.len(), format_time_ms(at));
+            let noun = if files == 1 { "file" } else { "files" };
             eprintln!(
                 "the last transaction to restore is {gtid}, committed at {at}; replaying \
-                 {files} archive files"
+                 {files} archive {noun}"
             );
         }
         None => eprintln!("no archived transactions need to be applied to the backup"),

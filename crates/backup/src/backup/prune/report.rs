@@ -68,7 +68,8 @@ impl fmt::Display for PruneReport {
         if let Some(last) = files.last() {
             let size = format_size(files.iter().map(|file| file.size_bytes).sum());
             let (count, last) = (files.len(), last.path.display());
-            writeln!(f, "{verb} {count} archive files, up to {last} ({size})")?;
+            let noun = if count == 1 { "file" } else { "files" };
+            writeln!(f, "{verb} {count} archive {noun}, up to {last} ({size})")?;
         }
         for backup in &self.exempt_backups {
             writeln!(f, "keeping {}: {}", backup.path.display(), backup.reason)?;
@@ -109,7 +110,7 @@ mod tests {
         assert_eq!(json!(report), expected);
         let expected = "\
 would delete c/backup-1 (2 KiB)
-would delete 1 archive files, up to c/archive/binlog.000001 (1 KiB)
+would delete 1 archive file, up to c/archive/binlog.000001 (1 KiB)
 keeping c/backup-old: renamed
 ";
         assert_eq!(report.to_string(), expected);
