@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate_mysqld::{default_cache, machine_lock, prepare_seed};
+use quorate_mysqld::{default_cache, prepare_seed};
 use quorate_types::NodeId;
 
 use crate::entry_point::EntryPoint;
@@ -17,6 +17,7 @@ use crate::polling::{CpuStealMonitor, eventually};
 use crate::ports::free_ports;
 use crate::reaper::OrphanReaper;
 use crate::relay::PeerLinks;
+use crate::slot::{lock_slot, shares_the_machine};
 use crate::sql::{SqlClient, SqlError};
 use crate::standalone_proxy::ProxyProcess;
 
@@ -93,11 +94,11 @@ impl Cluster {
     /// If MySQL is unavailable or the directories cannot be created.
     pub async fn prepare(test_name: &str, binary: &str, options: ClusterOptions) -> Self {
         install_panic_hook();
-        // Only one cluster runs on a machine at a time, because clusters would disturb each other's
-        // timing.
-        let lock = machine_lock()
-            .await
-            .expect("failed to acquire the machine-wide test lock");
+        assert!(
+            options.timing.contains("election_max_ms") || !shares_the_machine(),
+            "another cluster would disturb the default timing; add the test to the group `alone` in .config/nextest.toml"
+        );
+        let lock = lock_slot().await.expect("failed to acquire the test lock");
         // The first run downloads MySQL and initializes the seed data directory. Do that now, so
         // that it does not count towards the nodes' startup time.
         let installation = crate::external_tools::mysql().await;

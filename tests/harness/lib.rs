@@ -54,6 +54,7 @@ mod rolling_restart;
 mod row_audit;
 mod seed;
 mod server_uuid;
+mod slot;
 mod small_disk;
 mod sql;
 mod stalls;
