@@ -17,7 +17,7 @@ use crate::polling::{CpuStealMonitor, eventually};
 use crate::ports::free_ports;
 use crate::reaper::OrphanReaper;
 use crate::relay::PeerLinks;
-use crate::slot::{lock_slot, shares_the_machine};
+use crate::slot::{lock_slot_and_dir, shares_the_machine};
 use crate::sql::{SqlClient, SqlError};
 use crate::standalone_proxy::ProxyProcess;
 
@@ -98,14 +98,16 @@ impl Cluster {
             options.timing.contains("election_max_ms") || !shares_the_machine(),
             "another cluster would disturb the default timing; add the test to the group `alone` in .config/nextest.toml"
         );
-        let lock = lock_slot().await.expect("failed to acquire the test lock");
+        let dir = Self::test_dir(test_name);
+        let locks = lock_slot_and_dir(&dir).await;
+        let locks = locks.expect("failed to acquire the test's locks");
         // The first run downloads MySQL and initializes the seed data directory. Do that now, so
         // that it does not count towards the nodes' startup time.
         let installation = crate::external_tools::mysql().await;
         let seed = prepare_seed(&installation, &default_cache()).await;
         seed.expect("failed to prepare the seed data directory");
-        let dir = recreate_dir(&Self::test_dir(test_name));
-        let reaper = OrphanReaper::start(&dir, lock);
+        let dir = recreate_dir(&dir);
+        let reaper = OrphanReaper::start(&dir, locks);
         Self::prepare_in(dir, binary, options, Some(reaper)).await
     }
 

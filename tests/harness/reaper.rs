@@ -28,20 +28,20 @@ done
 #[derive(Debug)]
 pub(crate) struct OrphanReaper {
     shell: Child,
-    _machine_lock: FileLock,
+    _locks: Vec<FileLock>,
 }
 
 impl OrphanReaper {
     /// Starts a reaper for the nodes whose directories are, or will be, under `dir`. The
-    /// machine-wide lock is held until the reaper is dropped.
+    /// locks are held until the reaper is dropped.
     ///
     /// # Panics
     /// If the shell cannot be started.
-    pub(crate) fn start(dir: &Path, lock: FileLock) -> Self {
-        Self::start_with_script(REAPER_SCRIPT, dir, lock)
+    pub(crate) fn start(dir: &Path, locks: Vec<FileLock>) -> Self {
+        Self::start_with_script(REAPER_SCRIPT, dir, locks)
     }
 
-    fn start_with_script(script: &str, dir: &Path, lock: FileLock) -> Self {
+    fn start_with_script(script: &str, dir: &Path, locks: Vec<FileLock>) -> Self {
         // Ctrl-C signals the entire process group, so the reaper runs in its own session.
         let mut command = Command::new("setsid");
         command.args(["sh", "-c", script, "reaper"]).arg(dir);
@@ -51,7 +51,7 @@ impl OrphanReaper {
             .expect("failed to start the reaper shell with setsid");
         Self {
             shell,
-            _machine_lock: lock,
+            _locks: locks,
         }
     }
 }
@@ -79,8 +79,11 @@ mod tests {
     /// Starts a reaper, and a shell whose command line resembles that of a mysqld under `dir`.
     async fn start_with_fake_server(script: &str, dir: &Path) -> (OrphanReaper, Child) {
         let lock = FileLock::acquire(&dir.join("lock")).await;
-        let reaper =
-            OrphanReaper::start_with_script(script, dir, lock.expect("failed to acquire the lock"));
+        let reaper = OrphanReaper::start_with_script(
+            script,
+            dir,
+            vec![lock.expect("failed to acquire the lock")],
+        );
         let mut server = Command::new("sh");
         server.args(["-c", "read -r _", "mysqld"]);
         server.arg(format!("--datadir={}/n1/mysql", dir.display()));

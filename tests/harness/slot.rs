@@ -1,6 +1,7 @@
 //! Lets cargo-nextest run two clusters at a time, each in a slot with its own lock and ports.
 
 use std::io;
+use std::path::Path;
 
 use quorate_mysqld::{FileLock, machine_lock};
 
@@ -18,14 +19,17 @@ pub(crate) fn shares_the_machine() -> bool {
     std::env::var("NEXTEST_TEST_GROUP").is_ok_and(|group| group != "alone")
 }
 
-/// Waits until no other cluster uses this slot. The first slot is shared with benchmarks and all other tests.
-pub(crate) async fn lock_slot() -> io::Result<FileLock> {
-    match current_slot() {
-        0 => machine_lock().await,
+/// Waits until no other cluster uses this slot or the directory `dir`. The first slot is shared with benchmarks and
+/// all other tests.
+pub(crate) async fn lock_slot_and_dir(dir: &Path) -> io::Result<Vec<FileLock>> {
+    let slot = match current_slot() {
+        0 => machine_lock().await?,
         slot => {
             let user = rustix::process::getuid().as_raw();
             let name = format!("quorate-real-servers-{user}-{slot}.lock");
-            FileLock::acquire(&std::env::temp_dir().join(name)).await
+            FileLock::acquire(&std::env::temp_dir().join(name)).await?
         }
-    }
+    };
+    let dir = FileLock::acquire(&dir.with_extension("lock")).await?;
+    Ok(vec![dir, slot])
 }
