@@ -104,6 +104,8 @@ async fn foreign_keys_are_refused_until_every_node_is_upgraded() {
         "ANALYZE TABLE app.child",
     ])
     .await;
+    // A replica that has received only a part of a transaction takes a minute to shut down.
+    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
     let [first, second, last] = cluster.upgrade_order().await[..] else {
         panic!("expected three nodes");
     };
