@@ -184,6 +184,8 @@ async fn create(
         Err(error) if error.has_code(&[SPECIFIC_ACCESS_DENIED]) => {}
         result => result?,
     }
+    // Otherwise MySQL would give a `TIMESTAMP` column a default or an `ON UPDATE` clause that it did not have.
+    live.set("explicit_defaults_for_timestamp=1").await?;
     for name in [schema, table] {
         if !object_exists(&mut live, &name).await? {
             let definition = SchemaObjectDefinition::read_for_creation(restored, name).await?;

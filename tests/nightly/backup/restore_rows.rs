@@ -63,3 +63,30 @@ async fn rows_return_with_their_exact_values() {
     assert_eq!(sql.rows(CHECKSUMS).await.unwrap(), before);
     undo.stop();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unusual_timestamp_columns_return_unchanged() {
+    let (undo, mut sql) = UndoFixture::start("restore-timestamps", ClusterOptions::default()).await;
+    sql.run_all(&[
+        "CREATE TABLE bare (id INT PRIMARY KEY, at TIMESTAMP NOT NULL)",
+        "CREATE TABLE labelled (id INT PRIMARY KEY, at TIMESTAMP, label TEXT AS (DATE_FORMAT(at, '%e. März')) STORED) CHARSET latin1",
+        "INSERT INTO labelled (id, at) VALUES (1, '2026-03-01')",
+    ])
+    .await;
+    let queries = ["SHOW CREATE TABLE bare", "SELECT HEX(label) FROM labelled"];
+    let mut before = Vec::new();
+    for query in queries {
+        before.push(sql.rows(query).await.unwrap());
+    }
+    sql.run_all(&["DELETE FROM labelled", "DROP TABLE bare"])
+        .await;
+    undo.restore_before_mistake_in("labelled").await;
+    sql.run_all(&["SET GLOBAL explicit_defaults_for_timestamp = 0"])
+        .await;
+    assert_eq!(undo.written_rows("bare"), Ok(0));
+    assert_eq!(undo.written_rows("labelled"), Ok(1));
+    for (query, before) in queries.into_iter().zip(before) {
+        assert_eq!(sql.rows(query).await.unwrap(), before);
+    }
+    undo.stop();
+}

@@ -60,7 +60,7 @@ struct DependentIndex {
 #[derive(Debug, PartialEq, Eq)]
 struct DependentColumn {
     name: String,
-    /// `None` if it has a literal that is not UTF-8.
+    /// `None` if a query cannot reproduce it.
     expression: Option<String>,
 }
 
@@ -98,6 +98,7 @@ impl ZoneDependence {
         // The columns that read differently in another zone. A generated column can use only earlier generated ones.
         let (mut local, mut computed) = (timestamps.clone(), BTreeSet::new());
         let mut found = Self::default();
+        let options = clauses.last().map(text).unwrap_or_default();
         for clause in &clauses {
             let (Some(name), Some(expression)) = (clause.column(), clause.list_after("AS").pop())
             else {
@@ -113,6 +114,7 @@ impl ZoneDependence {
             }
             if clause.has_keyword("STORED") {
                 let expression = String::from_utf8(statement[expression.span()].to_vec()).ok();
+                let expression = expression.filter(|it| is_reproducible(it, &options));
                 found.columns.push(DependentColumn { name, expression });
             } else {
                 local.insert(name.clone());
@@ -212,6 +214,14 @@ impl ZoneDependence {
         }
         Ok(result)
     }
+}
+
+/// Returns whether a query gives the same result for `expression` as a generated column of a table with `options`.
+/// In the column, functions such as `DATE_FORMAT` take the bytes of their pattern for text in the table's character set.
+fn is_reproducible(expression: &str, options: &str) -> bool {
+    let has_charset = |prefix: &str| options.contains(&format!("DEFAULT CHARSET={prefix}"));
+    let is_wide = ["ucs2", "utf16", "utf32"].into_iter().any(has_charset);
+    has_charset("utf8") || expression.is_ascii() && !is_wide
 }
 
 /// The stored columns and indexes that a time zone does not reproduce, and the indexes that no query can check.
