@@ -35,9 +35,7 @@ jobs:
         run: |
           rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component llvm-tools,clippy,rustfmt --target aarch64-unknown-linux-gnu
           apt-get update
-          apt-get install --yes --no-install-recommends rpm binutils-aarch64-linux-gnu gcc-aarch64-linux-gnu libc6-dev-arm64-cross \
-            qemu-user-static podman netavark aardvark-dns containerd runc catatonit iproute2 iptables nftables mmdebstrap \
-            mariadb-client-core binutils curl jq openssl rclone busybox procps systemd python3-venv
+          xargs apt-get install --yes --no-install-recommends <.ci/release-packages
           python3 -m venv "$RUNNER_TEMP/zig"
           "$RUNNER_TEMP/zig/bin/pip" install cargo-zigbuild==0.24.1 ziglang==0.17.1 pymysql
           echo "$RUNNER_TEMP/zig/bin" >>"$GITHUB_PATH"
