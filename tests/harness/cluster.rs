@@ -33,7 +33,7 @@ pub struct Cluster {
     pub(crate) binary: String,
     pub(crate) options: ClusterOptions,
     pub(crate) cpu_steal: CpuStealMonitor,
-    // Must be the last field: dropping it releases the machine-wide lock, and the next test may
+    // Must be the last field: dropping it releases the cluster's locks, and the next test may
     // only start after all processes have exited.
     _reaper: Option<OrphanReaper>,
 }

@@ -217,7 +217,7 @@ impl ZoneDependence {
 }
 
 /// Returns whether a query gives the same result for `expression` as a generated column of a table with `options`.
-/// In the column, functions such as `DATE_FORMAT` take the bytes of their pattern for text in the table's character set.
+/// In the column, functions such as `DATE_FORMAT` interpret the bytes of their pattern in the table's character set.
 fn is_reproducible(expression: &str, options: &str) -> bool {
     let has_charset = |prefix: &str| options.contains(&format!("DEFAULT CHARSET={prefix}"));
     let is_wide = ["ucs2", "utf16", "utf32"].into_iter().any(has_charset);

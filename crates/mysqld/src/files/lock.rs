@@ -60,7 +60,7 @@ pub(crate) fn open_lock_file(path: &Path) -> io::Result<File> {
 }
 
 /// Acquires the lock that tests and benchmarks with real servers share, so that only one cluster
-/// runs on the machine at a time.
+/// runs on the machine at a time. The long tests run a second one under another lock.
 ///
 /// Each user has a separate lock file, because another user's file in the temporary directory could
 /// not be opened.

@@ -35,7 +35,7 @@ const SHUTDOWN_REFUSALS: u32 = 2;
 /// Noticing a shutdown takes up to five intervals, so a longer `timing.probe_interval` must not count here.
 const INTERVAL_MAX: Duration = Duration::from_millis(500);
 
-/// What the attempts to log in have shown during one ping.
+/// Records how mysqld has reacted to the watchdog's logins during one ping.
 #[derive(Debug, Default)]
 struct LoginSigns {
     /// How often nothing listened on the socket.
