@@ -16,6 +16,8 @@ use crate::initial_copy::table_statement::{TableClause, split_clauses};
 
 /// The functions that convert between an instant and the session's local time.
 const CONVERTING_FUNCTIONS: [&str; 2] = ["from_unixtime", "unix_timestamp"];
+/// The functions that format a time with a pattern.
+const FORMATTING_FUNCTIONS: [&str; 3] = ["date_format", "time_format", "from_unixtime"];
 /// The words that show that an expression reads text as a time. Text with an offset is converted to local time.
 #[rustfmt::skip]
 const TEMPORAL_WORDS: [&str; 22] = [
@@ -113,8 +115,8 @@ impl ZoneDependence {
                 continue;
             }
             if clause.has_keyword("STORED") {
-                let expression = String::from_utf8(statement[expression.span()].to_vec()).ok();
-                let expression = expression.filter(|it| is_reproducible(it, &options));
+                let sql = String::from_utf8(statement[expression.span()].to_vec()).ok();
+                let expression = sql.filter(|_| is_reproducible(&expression, &options));
                 found.columns.push(DependentColumn { name, expression });
             } else {
                 local.insert(name.clone());
@@ -217,11 +219,19 @@ impl ZoneDependence {
 }
 
 /// Returns whether a query gives the same result for `expression` as a generated column of a table with `options`.
-/// In the column, functions such as `DATE_FORMAT` interpret the bytes of their pattern in the table's character set.
-fn is_reproducible(expression: &str, options: &str) -> bool {
+/// In the column, the [`FORMATTING_FUNCTIONS`] interpret the bytes of their pattern in the table's character set.
+fn is_reproducible(expression: &TableClause<'_>, options: &str) -> bool {
     let has_charset = |prefix: &str| options.contains(&format!("DEFAULT CHARSET={prefix}"));
     let is_wide = ["ucs2", "utf16", "utf32"].into_iter().any(has_charset);
-    has_charset("utf8") || expression.is_ascii() && !is_wide
+    let is_misread = |token: SqlToken<'_>| match token {
+        SqlToken::Quoted(literal @ [b'\'', ..]) => is_wide || !literal.is_ascii(),
+        _ => false,
+    };
+    has_charset("utf8")
+        || !expression.tokens().any(is_misread)
+        || !expression
+            .tokens()
+            .any(|it| it.is_any(&FORMATTING_FUNCTIONS))
 }
 
 /// The stored columns and indexes that a time zone does not reproduce, and the indexes that no query can check.
@@ -345,6 +355,26 @@ fn reads_any(expression: &TableClause<'_>, columns: &BTreeSet<String>) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn leaves_out_only_patterns_that_the_table_would_misread() {
+        for (expression, charset, is_checked) in [
+            ("date_format(`ts`,_utf8mb4'%e. März')", "utf8mb4", true),
+            ("date_format(`ts`,_utf8mb4'%e. März')", "latin1", false),
+            ("date_format(`ts`,_utf8mb4'%e')", "latin1", true),
+            ("date_format(`ts`,_utf8mb4'%e')", "utf16", false),
+            ("from_unixtime(`größe`,_utf8mb4'%e')", "latin1", true),
+            ("concat(`ts`,_utf8mb4' März')", "latin1", true),
+            ("hour(`ts`)", "utf16", true),
+        ] {
+            let statement = format!(
+                "CREATE TABLE `t` (`ts` timestamp, `c` text GENERATED ALWAYS AS ({expression}) STORED) DEFAULT CHARSET={charset}"
+            );
+            let found = ZoneDependence::parse(statement.as_bytes());
+            let checked = found.columns[0].expression.as_deref();
+            assert_eq!(checked, is_checked.then_some(expression), "{statement}");
+        }
+    }
 
     #[test]
     fn finds_what_is_computed_from_an_instant() {
