@@ -169,6 +169,8 @@ async fn ping<N: Net, H: Host>(
             {
                 signs.refusals.fetch_add(1, Ordering::Relaxed);
             }
+            // A pause between blocked logins would count as a stall.
+            Err(ServerAccessError::Timeout(..)) => continue,
             Err(_) => {}
         }
         sleep(retry_interval).await;
