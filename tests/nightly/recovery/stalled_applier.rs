@@ -4,7 +4,8 @@
 use std::time::Duration;
 
 use quorate_tests::{
-    Cluster, ClusterOptions, SqlClient, assert_servers_equal, eventually, messages, wait_for,
+    Cluster, ClusterOptions, Signal, SqlClient, assert_servers_equal, eventually, messages,
+    wait_for,
 };
 use quorate_types::NodeId;
 
@@ -102,34 +103,98 @@ async fn stall_during_a_promotion_restarts_mysqld() {
     cluster.stop();
 }
 
-/// The sidecar dies while the replica has received only part of a transaction. `STOP REPLICA` would
-/// wait a minute for the rest.
+/// A new setting needs a restart of the applier, which waits for its transaction, as it would for a long `ALTER TABLE`.
 #[tokio::test(flavor = "multi_thread")]
-async fn sidecar_restart_in_the_middle_of_a_transaction_does_not_stall_the_replica() {
-    const HAS_PARTIAL_TRANSACTION: &str = "SELECT NOT GTID_SUBSET(PROCESSING_TRANSACTION, RECEIVED_TRANSACTION_SET) \
-        FROM performance_schema.replication_applier_status_by_coordinator \
-        JOIN performance_schema.replication_connection_status USING (CHANNEL_NAME)";
-    let (mut cluster, primary, mut root) = start("partial-transaction", None).await;
-    let replica = cluster.others(primary)[0];
-    let mut observer = cluster.node(replica).root().await;
-    let pid = cluster.node(replica).mysqld_pid();
+async fn setting_that_waits_for_the_applier_occupies_one_connection() {
+    const STOPS: &str =
+        "SELECT COUNT(*) FROM performance_schema.processlist WHERE info LIKE 'STOP REPLICA%'";
+    const STATE: &str =
+        "SELECT SUM(state LIKE 'Waiting for table%') FROM performance_schema.processlist";
+    let (cluster, primary, mut root) = start("setting-behind-applier", None).await;
+    let replica = cluster.node(cluster.others(primary)[0]);
+    let (mut locker, mut observer) = (replica.root().await, replica.root().await);
+    locker.run_all(&["LOCK TABLES app.t READ"]).await;
+    root.run_all(&["UPDATE app.t SET v = 1"]).await;
+    let is_blocked = async || observer.value(STATE).await.as_deref() == Ok("1");
+    assert!(eventually(TIMEOUT, is_blocked).await);
+    root.run_all(&["SET GLOBAL div_precision_increment = 6"])
+        .await;
+    let mut stops_max = 0;
+    // The node kills the locker after ten seconds, and each attempt to stop the applier times out after two.
+    let is_released = eventually(TIMEOUT, async || {
+        let stops = observer.value(STOPS).await.expect(STOPS);
+        stops_max = stops_max.max(stops.parse().expect("a count"));
+        locker.run("DO 0").await.is_err()
+    });
+    assert!(is_released.await, "the reader still blocks the applier");
+    assert_eq!(stops_max, 1);
+    root.run_all(&["UPDATE app.t SET v = 2"]).await;
+    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
+    cluster.wait_until_healthy(TIMEOUT).await;
+    cluster.stop();
+}
+
+const HAS_PARTIAL_TRANSACTION: &str = "SELECT NOT GTID_SUBSET(PROCESSING_TRANSACTION, RECEIVED_TRANSACTION_SET) \
+    FROM performance_schema.replication_applier_status_by_coordinator \
+    JOIN performance_schema.replication_connection_status USING (CHANNEL_NAME)";
+
+/// Commits a large transaction, and calls `interrupt` while the replica of `observer` has applied only its beginning.
+async fn interrupt_transaction(
+    root: &mut SqlClient,
+    observer: &mut SqlClient,
+    interrupt: impl AsyncFnOnce(&mut SqlClient),
+) {
     let insert = "INSERT INTO app.large WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 600) \
                   SELECT i, REPEAT('x', 100000) FROM n";
     let create = "CREATE TABLE app.large (id INT PRIMARY KEY, body LONGBLOB)";
     root.run_all(&[create]).await;
-    let kill_sidecar = async {
+    let watch = async {
         while observer
             .value(HAS_PARTIAL_TRANSACTION)
             .await
             .expect("failed to run the query")
             != "1"
         {}
-        cluster.node_mut(replica).kill();
+        interrupt(observer).await;
     };
-    let kill_sidecar = tokio::time::timeout(2 * TIMEOUT, kill_sidecar);
-    let (inserted, killed) = tokio::join!(root.run(insert), kill_sidecar);
+    let watch = tokio::time::timeout(2 * TIMEOUT, watch);
+    let (inserted, interrupted) = tokio::join!(root.run(insert), watch);
     inserted.expect("failed to insert the rows");
-    killed.expect("the replica never began to apply the transaction");
+    interrupted.expect("the replica never began to apply the transaction");
+}
+
+/// A shutdown of mysqld would wait a minute for the rest of the transaction.
+#[tokio::test(flavor = "multi_thread")]
+async fn stop_in_the_middle_of_a_transaction_does_not_wait_for_its_rest() {
+    let (mut cluster, primary, mut root) = start("stop-partial-transaction", None).await;
+    let replica = cluster.others(primary)[0];
+    let mut observer = cluster.node(replica).root().await;
+    let stop = async |observer: &mut SqlClient| {
+        // The shutdown stops the receiver too, but the rest may have arrived by then.
+        observer.run_all(&["STOP REPLICA IO_THREAD"]).await;
+        let is_partial = observer.value(HAS_PARTIAL_TRANSACTION).await;
+        assert_eq!(is_partial.as_deref(), Ok("1"));
+        cluster.node(replica).signal(Signal::TERM);
+    };
+    interrupt_transaction(&mut root, &mut observer, stop).await;
+    let exit = cluster.node_mut(replica).wait_for_exit(TIMEOUT).await;
+    assert_eq!(exit, Some(true), "the node did not stop in time");
+    cluster.node_mut(replica).start(false);
+    cluster.wait_until_healthy(TIMEOUT).await;
+    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
+    cluster.stop();
+}
+
+/// The sidecar dies while the replica has received only part of a transaction. `STOP REPLICA` would
+/// wait a minute for the rest.
+#[tokio::test(flavor = "multi_thread")]
+async fn sidecar_restart_in_the_middle_of_a_transaction_does_not_stall_the_replica() {
+    let (mut cluster, primary, mut root) = start("partial-transaction", None).await;
+    let replica = cluster.others(primary)[0];
+    let mut observer = cluster.node(replica).root().await;
+    let pid = cluster.node(replica).mysqld_pid();
+    let kill_sidecar = async |_: &mut SqlClient| cluster.node_mut(replica).kill();
+    interrupt_transaction(&mut root, &mut observer, kill_sidecar).await;
     assert_eq!(
         observer
             .value(HAS_PARTIAL_TRANSACTION)

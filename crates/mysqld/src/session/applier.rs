@@ -5,8 +5,10 @@ use std::time::Duration;
 use quorate_mysql_wire::QueryResult;
 
 use crate::session::admin::{AdminSession, AdminSessionError, quote};
+use crate::session::process_list::ProcessListEntry;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
+const EARLIER_STOP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl AdminSession {
     /// Kills the applier of `channel` if it has begun a transaction that was only partly received.
@@ -94,6 +96,27 @@ impl AdminSession {
             self.start_applier().await?;
         }
         Ok(stopped)
+    }
+
+    /// Waits until no other session of the node is stopping replication.
+    ///
+    /// `STOP REPLICA` waits for the current transaction, which can take hours, and keeps its connection even if the client
+    /// has gone. A caller that retries after a timeout would otherwise use up `max_connections`.
+    pub(super) async fn wait_for_earlier_stop(&mut self) -> Result<(), AdminSessionError> {
+        let is_stopping = |session: &ProcessListEntry| {
+            session.is_node_session() && session.statement.starts_with("STOP REPLICA")
+        };
+        while self.process_list().await?.iter().any(is_stopping) {
+            tokio::time::sleep(EARLIER_STOP_POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Stops the applier of a replica once it has finished its current transactions.
+    pub(super) async fn stop_applier(&mut self) -> Result<(), AdminSessionError> {
+        self.wait_for_earlier_stop().await?;
+        let action = "stop the replication applier";
+        self.execute(action, "STOP REPLICA SQL_THREAD").await
     }
 
     /// Starts the applier of a replica if it is stopped.

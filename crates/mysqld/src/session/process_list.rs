@@ -33,7 +33,7 @@ pub enum StatementState {
 impl ProcessListEntry {
     /// Returns whether this is one of the node's own sessions. The feed account counts as a client,
     /// because it runs the queries of consumers.
-    fn is_node_session(&self) -> bool {
+    pub(super) fn is_node_session(&self) -> bool {
         [CONTROL_USER, CAPTURE_USER, CLONE_USER].contains(&self.user.as_str())
     }
 

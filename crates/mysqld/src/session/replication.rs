@@ -158,6 +158,7 @@ impl AdminSession {
     /// finished if it was received completely, and rolled back otherwise.
     pub async fn stop_replication_and_reset(&mut self) -> Result<(), AdminSessionError> {
         self.roll_back_partial_transaction("").await?;
+        self.wait_for_earlier_stop().await?;
         self.stop_replication().await?;
         let action = "reset the replication configuration";
         self.execute(action, "RESET REPLICA ALL").await

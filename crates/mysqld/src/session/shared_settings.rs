@@ -96,8 +96,7 @@ impl AdminSession {
                 || STOPWORD_SETTINGS.contains(&name)
         };
         if changed.any(is_cached) {
-            let action = "stop the applier to change a setting";
-            self.run(action, "STOP REPLICA SQL_THREAD").await?;
+            self.stop_applier().await?;
             self.start_applier().await?;
             return Ok(true);
         }

@@ -145,8 +145,7 @@ impl AdminSession {
         if self.applier_started_with(settings).await? {
             return Ok(());
         }
-        self.run("stop the applier", "STOP REPLICA SQL_THREAD")
-            .await?;
+        self.stop_applier().await?;
         let mut set_result = Ok(());
         for (name, value) in settings.iter().filter(|(name, _)| is_session_scoped(name)) {
             set_result = set_result.and(self.set_global(name, value).await);
@@ -184,8 +183,7 @@ impl AdminSession {
             }
         }
         if is_changed && restart_applier {
-            self.run("stop the applier", "STOP REPLICA SQL_THREAD")
-                .await?;
+            self.stop_applier().await?;
             self.start_applier().await?;
         }
         result

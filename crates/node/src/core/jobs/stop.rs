@@ -33,7 +33,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         let safe = clean && self.is_safe_replica(state).await;
         if let (true, Some(process)) = (safe, state.process()) {
             state.running.send_replace(None);
-            self.close_client_sessions(state).await;
+            self.prepare_shutdown(state).await;
             state.drop_sessions();
             let stalled = signal_and_wait(&state.host, &process, Signal::Terminate).await?;
             self.context.shared.stalled_shutdown.send_replace(stalled);
@@ -42,15 +42,16 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         Ok(state.kill().await?)
     }
 
-    /// Closes the client sessions, because on shutdown mysqld waits ten seconds for open sessions,
-    /// even idle ones.
-    async fn close_client_sessions(&self, state: &mut MysqldProcessAndSessions<N, H>) {
-        let close = async {
+    /// Ends what a shutdown would wait for: ten seconds for open sessions, even idle ones, and a minute for the rest
+    /// of a transaction that the applier has begun.
+    async fn prepare_shutdown(&self, state: &mut MysqldProcessAndSessions<N, H>) {
+        let prepare = async {
             let session = state.session().await.ok()?;
-            session.kill_other_sessions(&[]).await.ok()
+            session.kill_other_sessions(&[]).await.ok()?;
+            session.stop_replication_and_reset().await.ok()
         };
         // If this fails, the shutdown only takes longer.
-        let _ = timeout(QUERY_TIMEOUT, close).await;
+        let _ = timeout(QUERY_TIMEOUT, prepare).await;
     }
 
     async fn is_safe_replica(&self, state: &mut MysqldProcessAndSessions<N, H>) -> bool {
