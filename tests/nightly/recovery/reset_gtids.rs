@@ -37,6 +37,8 @@ async fn start(name: &str, nodes: u64) -> Cluster {
 
 async fn reset(cluster: &Cluster, node: NodeId) {
     let mut root = cluster.node(node).root().await;
+    // The reset would release its own lock too early, and mysqld could then return a commit without an ACK (protocol 4.2).
+    root.run_all(&["FLUSH TABLES WITH READ LOCK"]).await;
     if root.run("RESET BINARY LOGS AND GTIDS").await.is_err() {
         root.run_all(&["RESET MASTER"]).await;
     }
