@@ -162,9 +162,11 @@ async fn send_poison(cluster: &Cluster, port: u16, crash: Crash) -> usize {
                     lost += 1;
                     break;
                 }
-                // A promotion closes every session.
-                if servers[at].1.run("DO 0").await.is_err() {
-                    servers[at].1 = servers[at].0.root().await;
+                // A promotion closes every session, also during its login.
+                if servers[at].1.run("DO 0").await.is_err()
+                    && let Ok(root) = SqlClient::connect_root(&servers[at].0.socket()).await
+                {
+                    servers[at].1 = root;
                 }
             }
             tokio::time::sleep(Duration::from_millis(10)).await;

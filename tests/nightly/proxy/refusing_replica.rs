@@ -60,7 +60,13 @@ async fn readers_avoid_a_replica_that_refuses_logins() {
         root.run(&sql).await.expect(&sql);
     }
     assert_full_server_avoided(&cluster, client_node).await;
-    let expected = [messages::SETTING_CHANGED_LOCALLY, "offline_mode=ON"];
+    let refusal = messages::CONNECTIONS_REFUSED;
+    cluster.node(client_node).wait_for_log(refusal).await;
+    let expected = [
+        messages::SETTING_CHANGED_LOCALLY,
+        "offline_mode=ON",
+        refusal,
+    ];
     assert_eq!(cluster.unexpected_log_lines(&expected), [] as [String; 0]);
     cluster.stop();
 }
