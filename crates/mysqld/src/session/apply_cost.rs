@@ -26,14 +26,14 @@ struct RowLookupIndex {
 
 impl AdminSession {
     /// Determines how the applier finds rows in a table. Returns `None` if the table does not
-    /// exist.
+    /// exist, or if DDL has locked it.
     pub async fn row_lookup(
         &mut self,
         table: &TableName,
     ) -> Result<Option<RowLookupMethod>, AdminSessionError> {
         let action = "read the keys and size of a table";
-        // By default these views serve statistics that are up to a day old.
-        let uncached = "SET SESSION information_schema_stats_expiry=0";
+        // By default these views serve statistics that are up to a day old. A wait for DDL would outlive the session.
+        let uncached = "SET SESSION information_schema_stats_expiry=0, lock_wait_timeout=1";
         self.execute(action, uncached).await?;
         let condition = table.condition();
         let sql = format!("SELECT TABLE_ROWS FROM information_schema.TABLES WHERE {condition}");
@@ -43,6 +43,11 @@ impl AdminSession {
         let Some(&table_rows) = sizes.first() else {
             return Ok(None);
         };
+        // After a lock wait timeout, mysqld reports a size of zero and a warning.
+        let warnings = self.run(action, "SELECT @@warning_count").await?;
+        if warnings.scalar().as_deref() != Some("0") {
+            return Ok(None);
+        }
         // The applier skips invisible, full-text and functional indexes. The latter have no column name.
         let sql = format!(
             "SELECT MAX(NON_UNIQUE) = 0 AND MAX(NULLABLE) = '', MAX(CARDINALITY) \

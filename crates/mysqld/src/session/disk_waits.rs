@@ -9,6 +9,7 @@ use crate::session::admin::{AdminSession, AdminSessionError, required_column};
 
 /// mysqld logs its first sleep and then every tenth, so a thread may sleep for this long after a message.
 const MESSAGE_AGE_MAX_S: u64 = 11 * 60;
+const DISK_WAIT_STATE: &str = "Waiting for disk space";
 
 /// The threads of one process list that are relevant to a full disk.
 #[derive(Clone, Debug, Default)]
@@ -35,7 +36,7 @@ impl AdminSession {
         let has_local_commit = in_state("waiting for handler commit").next().is_some()
             && in_state("semi-sync ACK").next().is_none();
         Ok(DiskWaits {
-            relay_log_writers: in_state("Waiting for disk space")
+            relay_log_writers: in_state(DISK_WAIT_STATE)
                 .map(|session| session.id)
                 .collect(),
             executed_during_commit: match has_local_commit {
@@ -43,6 +44,12 @@ impl AdminSession {
                 false => None,
             },
         })
+    }
+
+    /// Returns whether a replication thread sleeps in a write to the relay log.
+    pub async fn is_relay_log_full(&mut self) -> Result<bool, AdminSessionError> {
+        let sessions = self.process_list().await?;
+        Ok(sessions.iter().any(|it| it.state.contains(DISK_WAIT_STATE)))
     }
 
     /// Returns whether this mysqld process has recently logged that it waits for disk space. The table is in memory, so

@@ -130,6 +130,7 @@ impl AdminSession {
         &mut self,
         source: &ReplicationSource,
     ) -> Result<(), AdminSessionError> {
+        self.wait_for_earlier_stop().await?;
         self.start_threads("START REPLICA IO_THREAD", source).await
     }
 

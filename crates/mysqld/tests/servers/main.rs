@@ -10,6 +10,7 @@ mod real_admin_sessions;
 mod real_binlogs;
 mod real_server;
 mod real_start;
+mod row_lookup;
 mod sql_lexer;
 mod stale_tablespaces;
 mod statement_forms;

@@ -48,7 +48,11 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         let prepare = async {
             let session = state.session().await.ok()?;
             session.kill_other_sessions(&[]).await.ok()?;
-            session.stop_replication_and_reset().await.ok()
+            // Only the shutdown interrupts a wait for disk space, and `STOP REPLICA` would block it.
+            if !session.is_relay_log_full().await.ok()? {
+                session.stop_replication_and_reset().await.ok()?;
+            }
+            Some(())
         };
         // If this fails, the shutdown only takes longer.
         let _ = timeout(QUERY_TIMEOUT, prepare).await;
