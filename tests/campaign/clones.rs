@@ -45,8 +45,16 @@ impl CloneCauses {
         self.lost_data.contains(&node)
             || self.terminated.contains(&node) && is_errant
             || differs_after_ddl
+            || is_xa_deadlock(reason)
             || EXPECTED_REASONS.iter().any(|part| reason.contains(part))
     }
+}
+
+/// Returns whether the node interrupted an applier that waited for a prepared XA transaction. Any other interruption
+/// would not recur when the applier is retried. Only the schemas `w0_a`, `w1_a`, … get XA transactions, and their random
+/// tables may lack a primary key or have a full-text index.
+pub(crate) fn is_xa_deadlock(reason: &str) -> bool {
+    reason.contains(" event on table w") && reason.contains("Error_code: 1317")
 }
 
 /// The clone history of every node at the start of a round, used to find the clones of that round.
@@ -178,6 +186,15 @@ mod tests {
                 [true, false, false],
             ),
             ("w1_a.t1 differs from the primary's: 3 rows", [true; 3]),
+            ("… event on table w1_a.t1; …, Error_code: 1317", [true; 3]),
+            (
+                "… event on table w1_a.t1; …, Error_code: 1032",
+                [true, false, false],
+            ),
+            (
+                "… event on table app.t; …, Error_code: 1317",
+                [true, false, false],
+            ),
             (messages::TRANSACTIONS_PURGED, [true; 3]),
             (messages::released::TRANSACTIONS_PURGED, [true; 3]),
         ] {

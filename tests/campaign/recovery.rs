@@ -201,7 +201,7 @@ const BUG_INDICATORS: [&str; 3] = [
     messages::released::APPLY_FAILED,
 ];
 
-/// Checks that no node has logged a panic or a failure to apply a transaction.
+/// Checks that no node has logged a panic or a failure to apply a transaction that XA does not explain.
 ///
 /// # Errors
 /// Returns the first such log line as a violation.
@@ -213,6 +213,7 @@ pub(crate) fn check_logs_for_bugs(cluster: &Cluster) -> Result<(), Violation> {
             BUG_INDICATORS
                 .iter()
                 .any(|fragment| line.contains(fragment))
+                && !crate::clones::is_xa_deadlock(line)
         };
         if let Some(line) = log.lines().find(indicates_bug) {
             return Err(Violation(format!("node {id}: {line}")));
