@@ -165,6 +165,9 @@ fn strip_default_collations(table: &str) -> String {
             text = text.replace(&format!(" CHARACTER SET {charset}"), "");
         }
     }
+    if text.contains("DEFAULT CHARSET=utf8mb4 COLLATE=utf8mb4_0900_ai_ci") {
+        text = text.replace(" CHARACTER SET utf8mb4 COLLATE utf8mb4_0900_ai_ci", "");
+    }
     text
 }
 
@@ -197,6 +200,12 @@ mod tests {
         assert_eq!(strip_default_collations(&explicit), column);
         let other = format!("{column} COLLATE latin1_german1_ci");
         assert_eq!(strip_default_collations(&other), other);
+        let explicit = " CHARACTER SET utf8mb4 COLLATE utf8mb4_0900_ai_ci";
+        for (default, is_stripped) in [("utf8mb4_0900_ai_ci", true), ("utf8mb4_bin", false)] {
+            let table = format!("(`c` text{explicit}) DEFAULT CHARSET=utf8mb4 COLLATE={default}");
+            let stripped = strip_default_collations(&table);
+            assert_eq!(stripped.contains(explicit), !is_stripped, "{stripped}");
+        }
         let event = |state| {
             let text =
                 format!("CREATE EVENT `e` EVERY 1 DAY ON COMPLETION PRESERVE {state} DO SELECT 1");
