@@ -275,6 +275,8 @@ pub enum RoleInput {
     /// Whether a consistency check indicates that this node's mysqld has rows that differ from the
     /// primary's.
     DataMismatch(bool),
+    /// Whether something, such as a full disk, would block this node's commits.
+    CannotCommit(bool),
     /// Whether the best other candidate would finish applying its backlog clearly sooner than this
     /// node's mysqld.
     LagsBehindPeer(bool),

@@ -40,6 +40,7 @@ pub struct ReplicationRoleStateMachine {
     pub(crate) series: Option<ReleaseSeries>,
     /// Whether the server's rows differ from those of the last primary.
     pub(crate) has_mismatch: bool,
+    pub(crate) cannot_commit: bool,
     pub(crate) lags_behind_peer: bool,
     pub(crate) replica_healthy: bool,
     /// Until when a leader waits for a replica that has just become unhealthy.
@@ -86,6 +87,7 @@ impl ReplicationRoleStateMachine {
             peers: Vec::new(),
             series: None,
             has_mismatch: false,
+            cannot_commit: false,
             lags_behind_peer: false,
             replica_healthy: false,
             unhealthy_grace_end: Tick::ZERO,

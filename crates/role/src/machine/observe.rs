@@ -48,6 +48,7 @@ impl ReplicationRoleStateMachine {
             RoleInput::Peers(peers) => self.peers = peers,
             RoleInput::Series(series) => self.series = Some(series),
             RoleInput::DataMismatch(has_mismatch) => self.has_mismatch = has_mismatch,
+            RoleInput::CannotCommit(cannot_commit) => self.cannot_commit = cannot_commit,
             RoleInput::LagsBehindPeer(lags) => self.lags_behind_peer = lags,
             RoleInput::LogFull(full) => self.write_limit.log_full = full,
             RoleInput::Switchover { to } => {

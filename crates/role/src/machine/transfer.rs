@@ -34,7 +34,7 @@ pub(crate) enum LeadershipTransferDecision {
     /// term.
     Keep,
     /// The promotion has stalled, but the server can still catch up. Only a candidate with no lag
-    /// and no data mismatch is preferred.
+    /// is preferred, and one with a data mismatch only if this node cannot commit.
     Lagging,
     /// Another healthy server can serve sooner, or should be the primary for another reason.
     Yield,
@@ -83,13 +83,11 @@ impl ReplicationRoleStateMachine {
     /// Returns the node to which leadership should be transferred now, if any.
     fn next_leader(&self, now: Tick) -> Option<NodeId> {
         let best = self.best_candidate(None)?;
+        // A server whose rows may differ is better than one that may never commit.
+        let is_worse = best.has_mismatch && !self.has_mismatch && !self.cannot_commit;
         let interval = match self.leadership_claim(now) {
             LeadershipTransferDecision::Keep => return None,
-            LeadershipTransferDecision::Lagging
-                if best.lag > 0 || (best.has_mismatch && !self.has_mismatch) =>
-            {
-                return None;
-            }
+            LeadershipTransferDecision::Lagging if best.lag > 0 || is_worse => return None,
             LeadershipTransferDecision::Lagging | LeadershipTransferDecision::Yield => {
                 self.timing.transfer_interval
             }

@@ -97,9 +97,14 @@ fn new_leader_with_a_long_backlog_yields_to_an_equally_suitable_peer() {
 }
 
 #[test]
-fn slow_promotion_is_not_abandoned_for_a_replica_that_differs() {
-    for has_mismatch in [false, true] {
+fn only_a_blocked_promotion_is_abandoned_for_a_replica_that_differs() {
+    for (has_mismatch, cannot_commit, yields) in [
+        (false, false, true),
+        (true, false, false),
+        (true, true, true),
+    ] {
         let mut node = TestNode::replica();
+        node.step(RoleInput::CannotCommit(cannot_commit));
         let other = FailoverCandidate {
             has_mismatch,
             ..peer(OTHER, true, SERIES)
@@ -109,7 +114,7 @@ fn slow_promotion_is_not_abandoned_for_a_replica_that_differs() {
         node.apply(leader(3, ME), None);
         node.apply(leader(3, ME), Some(ME));
         node.now += FailoverTimeouts::default().promotion_stall;
-        assert_eq!(has_transfer(&node.step(RoleInput::Tick)), !has_mismatch);
+        assert_eq!(has_transfer(&node.step(RoleInput::Tick)), yields);
     }
 }
 

@@ -28,6 +28,7 @@ struct LastSentRoleMachineInputs {
     candidates: Vec<FailoverCandidate>,
     series: Option<ReleaseSeries>,
     differs: bool,
+    cannot_commit: bool,
     lags: bool,
 }
 
@@ -85,6 +86,7 @@ impl ClusterViewEvaluator {
             candidates,
             series: own_series.or(self.last_sent.series),
             differs: own.is_some_and(NodeView::may_differ),
+            cannot_commit: own.is_some_and(|own| !own.service.commit_problem.is_empty()),
         };
         let mut inputs = Vec::new();
         if let Some(series) = current
@@ -95,6 +97,9 @@ impl ClusterViewEvaluator {
         }
         if current.differs != self.last_sent.differs {
             inputs.push(RoleInput::DataMismatch(current.differs));
+        }
+        if current.cannot_commit != self.last_sent.cannot_commit {
+            inputs.push(RoleInput::CannotCommit(current.cannot_commit));
         }
         if current.lags != self.last_sent.lags {
             inputs.push(RoleInput::LagsBehindPeer(current.lags));
