@@ -80,7 +80,8 @@ pub struct FailoverCandidate {
     pub node: NodeId,
     /// Whether the peer's mysqld responds, replicates, and has a version that can be promoted.
     pub healthy: bool,
-    /// The number of accepted transactions that the peer's mysqld has not executed yet.
+    /// The number of accepted transactions that the peer's mysqld has not executed yet, or
+    /// `u64::MAX` if the peer cannot commit.
     pub lag: u64,
     /// Whether the peer's mysqld has, or may have, rows that differ from the primary's, so that it
     /// would have to be cloned.
@@ -95,6 +96,10 @@ impl FailoverCandidate {
     pub fn best<'c>(candidates: impl IntoIterator<Item = &'c Self>) -> Option<Self> {
         let healthy = candidates.into_iter().filter(|peer| peer.healthy);
         healthy.min_by_key(|peer| (peer.rank(), peer.node)).copied()
+    }
+
+    pub(crate) fn can_commit(&self) -> bool {
+        self.lag != u64::MAX
     }
 
     fn rank(&self) -> TakeoverRank {

@@ -40,7 +40,8 @@ pub struct ReplicationRoleStateMachine {
     pub(crate) series: Option<ReleaseSeries>,
     /// Whether the server's rows differ from those of the last primary.
     pub(crate) has_mismatch: bool,
-    pub(crate) cannot_commit: bool,
+    /// Since when something, such as a full disk, would block this node's commits.
+    pub(crate) blocked_since: Option<Tick>,
     pub(crate) lags_behind_peer: bool,
     pub(crate) replica_healthy: bool,
     /// Until when a leader waits for a replica that has just become unhealthy.
@@ -87,7 +88,7 @@ impl ReplicationRoleStateMachine {
             peers: Vec::new(),
             series: None,
             has_mismatch: false,
-            cannot_commit: false,
+            blocked_since: None,
             lags_behind_peer: false,
             replica_healthy: false,
             unhealthy_grace_end: Tick::ZERO,

@@ -48,7 +48,9 @@ impl ReplicationRoleStateMachine {
             RoleInput::Peers(peers) => self.peers = peers,
             RoleInput::Series(series) => self.series = Some(series),
             RoleInput::DataMismatch(has_mismatch) => self.has_mismatch = has_mismatch,
-            RoleInput::CannotCommit(cannot_commit) => self.cannot_commit = cannot_commit,
+            RoleInput::CannotCommit(is_blocked) => {
+                self.blocked_since = is_blocked.then(|| self.blocked_since.unwrap_or(now));
+            }
             RoleInput::LagsBehindPeer(lags) => self.lags_behind_peer = lags,
             RoleInput::LogFull(full) => self.write_limit.log_full = full,
             RoleInput::Switchover { to } => {

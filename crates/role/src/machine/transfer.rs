@@ -34,7 +34,7 @@ pub(crate) enum LeadershipTransferDecision {
     /// term.
     Keep,
     /// The promotion has stalled, but the server can still catch up. Only a candidate with no lag
-    /// is preferred, and one with a data mismatch only if this node cannot commit.
+    /// is preferred, and one with a data mismatch only if this node remains unable to commit.
     Lagging,
     /// Another healthy server can serve sooner, or should be the primary for another reason.
     Yield,
@@ -82,16 +82,17 @@ impl ReplicationRoleStateMachine {
 
     /// Returns the node to which leadership should be transferred now, if any.
     fn next_leader(&self, now: Tick) -> Option<NodeId> {
-        let best = self.best_candidate(None)?;
-        // A server whose rows may differ is better than one that may never commit.
-        let is_worse = best.has_mismatch && !self.has_mismatch && !self.cannot_commit;
-        let interval = match self.leadership_claim(now) {
-            LeadershipTransferDecision::Keep => return None,
-            LeadershipTransferDecision::Lagging if best.lag > 0 || is_worse => return None,
-            LeadershipTransferDecision::Lagging | LeadershipTransferDecision::Yield => {
-                self.timing.transfer_interval
+        let claim = self.leadership_claim(now);
+        let best = match claim {
+            LeadershipTransferDecision::Keep => None,
+            LeadershipTransferDecision::Lagging => self.successor_of_stalled_promotion(now),
+            LeadershipTransferDecision::Yield | LeadershipTransferDecision::NoServer => {
+                self.best_candidate(None)
             }
+        }?;
+        let interval = match claim {
             LeadershipTransferDecision::NoServer => self.timing.serverless_transfer_interval,
+            _ => self.timing.transfer_interval,
         };
         let too_soon = self
             .last_transfer_at
@@ -101,6 +102,16 @@ impl ReplicationRoleStateMachine {
         }
         let chosen = self.switchover.filter(|chosen| self.is_candidate(*chosen));
         Some(chosen.unwrap_or(best.node))
+    }
+
+    fn successor_of_stalled_promotion(&self, now: Tick) -> Option<FailoverCandidate> {
+        let best = FailoverCandidate::best(self.peers.iter().filter(|peer| peer.can_commit()))?;
+        // A server whose rows may differ is better than one that may never commit, but not than one that pauses.
+        let stays_blocked = self
+            .blocked_since
+            .is_some_and(|since| now >= since + self.timing.transfer_interval);
+        let is_worse = best.has_mismatch && !self.has_mismatch && !stays_blocked;
+        (best.lag == 0 && !is_worse).then_some(best)
     }
 
     pub(crate) fn leadership_claim(&self, now: Tick) -> LeadershipTransferDecision {
@@ -246,9 +257,11 @@ impl ReplicationRoleStateMachine {
     /// Returns `false` if leadership came back soon after a transfer, so that the cluster still
     /// gets a primary if that peer cannot be elected.
     fn has_better_peer(&self, now: Tick) -> bool {
+        // The peer may have to wait for a whole interval before it can return the leadership.
+        let window = self.timing.transfer_interval * 3 / 2;
         let was_reelected = self
             .last_transfer_at
-            .is_some_and(|started_at| now < started_at + self.timing.transfer_interval);
+            .is_some_and(|started_at| now < started_at + window);
         !was_reelected
             && self.best_candidate(None).is_some_and(|best| {
                 (best.has_mismatch, Some(best.series), false)

@@ -98,10 +98,12 @@ fn new_leader_with_a_long_backlog_yields_to_an_equally_suitable_peer() {
 
 #[test]
 fn only_a_blocked_promotion_is_abandoned_for_a_replica_that_differs() {
-    for (has_mismatch, cannot_commit, yields) in [
-        (false, false, true),
-        (true, false, false),
-        (true, true, true),
+    let timing = FailoverTimeouts::default();
+    for (has_mismatch, cannot_commit, waited, yields) in [
+        (false, false, timing.promotion_stall, true),
+        (true, false, timing.transfer_interval, false),
+        (true, true, timing.promotion_stall, false),
+        (true, true, timing.transfer_interval, true),
     ] {
         let mut node = TestNode::replica();
         node.step(RoleInput::CannotCommit(cannot_commit));
@@ -109,13 +111,29 @@ fn only_a_blocked_promotion_is_abandoned_for_a_replica_that_differs() {
             has_mismatch,
             ..peer(OTHER, true, SERIES)
         };
-        node.step(RoleInput::Peers(vec![other]));
+        let blocked = candidate(NodeId(3), u64::MAX);
+        node.step(RoleInput::Peers(vec![other, blocked]));
         node.lead(3);
         node.apply(leader(3, ME), None);
         node.apply(leader(3, ME), Some(ME));
-        node.now += FailoverTimeouts::default().promotion_stall;
-        assert_eq!(has_transfer(&node.step(RoleInput::Tick)), yields);
+        node.now += waited;
+        let transfer = RoleEffect::Transfer {
+            leader: leader(3, ME),
+            to: OTHER,
+        };
+        assert_eq!(node.step(RoleInput::Tick).contains(&transfer), yields);
     }
+}
+
+#[test]
+fn mismatched_server_keeps_a_leadership_that_returns_after_the_transfer_interval() {
+    let mut node = TestNode::replica();
+    node.step(RoleInput::DataMismatch(true));
+    node.step(RoleInput::Peers(vec![candidate(OTHER, u64::MAX)]));
+    assert!(has_transfer(&node.lead(3)));
+    node.follow();
+    node.now += FailoverTimeouts::default().transfer_interval + ms(600);
+    assert_eq!(node.lead(5), [propose(5, None)]);
 }
 
 #[test]
