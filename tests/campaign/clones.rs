@@ -45,16 +45,17 @@ impl CloneCauses {
         self.lost_data.contains(&node)
             || self.terminated.contains(&node) && is_errant
             || differs_after_ddl
-            || is_xa_deadlock(reason)
             || EXPECTED_REASONS.iter().any(|part| reason.contains(part))
     }
 }
 
-/// Returns whether the node interrupted an applier that waited for a prepared XA transaction. Any other interruption
-/// would not recur when the applier is retried. Only the schemas `w0_a`, `w1_a`, … get XA transactions, and their random
+/// Returns whether `reason` is the error of an applier that was interrupted because it waited for a prepared XA
+/// transaction, according to the node's `log`. Only the schemas `w0_a`, `w1_a`, … get XA transactions, and their random
 /// tables may lack a primary key or have a full-text index.
-pub(crate) fn is_xa_deadlock(reason: &str) -> bool {
-    reason.contains(" event on table w") && reason.contains("Error_code: 1317")
+pub(crate) fn is_xa_deadlock(reason: &str, log: &str) -> bool {
+    reason.contains(" event on table w")
+        && reason.contains("Error_code: 1317")
+        && log.contains(messages::XA_DEADLOCK)
 }
 
 /// The clone history of every node at the start of a round, used to find the clones of that round.
@@ -62,6 +63,11 @@ pub(crate) struct CloneAudit {
     histories: BTreeMap<NodeId, CloneHistory>,
     /// The length of the statement log.
     statement_bytes: usize,
+}
+
+pub(crate) fn read_log(node: &NodeProcess) -> String {
+    let log = std::fs::read(node.log()).expect("failed to read the node's log file");
+    String::from_utf8_lossy(&log).into_owned()
 }
 
 fn read_statements(cluster: &Cluster) -> Vec<u8> {
@@ -109,8 +115,7 @@ struct CloneHistory {
 
 impl CloneHistory {
     fn read(node: &NodeProcess) -> Self {
-        let log = std::fs::read(node.log()).expect("failed to read the node's log file");
-        let log = String::from_utf8_lossy(&log);
+        let log = read_log(node);
         let reasons = log
             .lines()
             .filter_map(|line| line.split_once(messages::CLONE_REQUIRED));
@@ -153,7 +158,9 @@ impl CloneAudit {
             let reasons = history.reasons_since(earlier);
             count += reasons.len() as u64;
             let first = reasons.iter().find(|reason| {
-                !causes.explains(*id, reason) && !follows_new_auto_increment(reason, &statements)
+                !causes.explains(*id, reason)
+                    && !follows_new_auto_increment(reason, &statements)
+                    && !is_xa_deadlock(reason, &read_log(cluster.node(*id)))
             });
             unexplained.extend(first.map(|reason| {
                 format!("no injected fault explains the clone of node {id}: {reason}")
@@ -186,21 +193,22 @@ mod tests {
                 [true, false, false],
             ),
             ("w1_a.t1 differs from the primary's: 3 rows", [true; 3]),
-            ("… event on table w1_a.t1; …, Error_code: 1317", [true; 3]),
-            (
-                "… event on table w1_a.t1; …, Error_code: 1032",
-                [true, false, false],
-            ),
-            (
-                "… event on table app.t; …, Error_code: 1317",
-                [true, false, false],
-            ),
             (messages::TRANSACTIONS_PURGED, [true; 3]),
             (messages::released::TRANSACTIONS_PURGED, [true; 3]),
         ] {
             let found = [1, 2, 3].map(|id| causes.explains(NodeId(id), reason));
             assert_eq!(found, explained, "{reason}");
         }
+    }
+
+    #[test]
+    fn xa_deadlock_explains_only_a_logged_interruption_in_a_random_table() {
+        let reason = |table, code| format!("… event on table {table}; …, Error_code: {code}");
+        let log = messages::XA_DEADLOCK;
+        assert!(is_xa_deadlock(&reason("w1_a.t1", 1317), log));
+        assert!(!is_xa_deadlock(&reason("w1_a.t1", 1317), ""));
+        assert!(!is_xa_deadlock(&reason("w1_a.t1", 1032), log));
+        assert!(!is_xa_deadlock(&reason("app.t", 1317), log));
     }
 
     #[test]

@@ -207,13 +207,12 @@ const BUG_INDICATORS: [&str; 3] = [
 /// Returns the first such log line as a violation.
 pub(crate) fn check_logs_for_bugs(cluster: &Cluster) -> Result<(), Violation> {
     for (id, node) in &cluster.nodes {
-        let log = std::fs::read(node.log()).expect("failed to read the node's log file");
-        let log = String::from_utf8_lossy(&log);
+        let log = crate::clones::read_log(node);
         let indicates_bug = |line: &&str| {
             BUG_INDICATORS
                 .iter()
                 .any(|fragment| line.contains(fragment))
-                && !crate::clones::is_xa_deadlock(line)
+                && !crate::clones::is_xa_deadlock(line, &log)
         };
         if let Some(line) = log.lines().find(indicates_bug) {
             return Err(Violation(format!("node {id}: {line}")));

@@ -41,6 +41,7 @@ pub const COMMITS_BLOCKED: &str = "commits are blocked";
 pub const CONNECTIONS_REFUSED: &str = "refused clients because all connections were in use";
 pub const DATA_DISK_UNWRITABLE: &str = "failed to write to mysqld's disk";
 pub const DELETE_ORDER_WORKAROUND: &str = "delete the rows of ";
+pub const XA_DEADLOCK: &str = "deadlocked with a prepared XA transaction";
 pub const APPLIER_STALLED: &str = "makes no progress";
 
 // Repair of a server.
