@@ -105,11 +105,13 @@ impl ReplicationRoleStateMachine {
     }
 
     fn successor_of_stalled_promotion(&self, now: Tick) -> Option<FailoverCandidate> {
-        let best = FailoverCandidate::best(self.peers.iter().filter(|peer| peer.can_commit()))?;
-        // A server whose rows may differ is better than one that may never commit, but not than one that pauses.
+        // A less suitable server is better than one that may never commit, but not than one that pauses.
         let stays_blocked = self
             .blocked_since
             .is_some_and(|since| now >= since + self.timing.transfer_interval);
+        let peers = self.peers.iter();
+        let best =
+            FailoverCandidate::best(peers.filter(|peer| !stays_blocked || peer.can_commit()))?;
         let is_worse = best.has_mismatch && !self.has_mismatch && !stays_blocked;
         (best.lag == 0 && !is_worse).then_some(best)
     }
@@ -257,16 +259,20 @@ impl ReplicationRoleStateMachine {
     /// Returns `false` if leadership came back soon after a transfer, so that the cluster still
     /// gets a primary if that peer cannot be elected.
     fn has_better_peer(&self, now: Tick) -> bool {
-        // The peer may have to wait for a whole interval before it can return the leadership.
-        let window = self.timing.transfer_interval * 3 / 2;
+        let Some(best) = self.best_candidate(None) else {
+            return false;
+        };
+        // A blocked peer may have to wait for a whole interval before it returns the leadership.
+        let window = match best.can_commit() {
+            true => self.timing.transfer_interval,
+            false => self.timing.transfer_interval * 3 / 2,
+        };
         let was_reelected = self
             .last_transfer_at
             .is_some_and(|started_at| now < started_at + window);
         !was_reelected
-            && self.best_candidate(None).is_some_and(|best| {
-                (best.has_mismatch, Some(best.series), false)
-                    < (self.has_mismatch, self.series, self.lags_behind_peer)
-            })
+            && (best.has_mismatch, Some(best.series), false)
+                < (self.has_mismatch, self.series, self.lags_behind_peer)
     }
 
     /// Returns whether `node` runs a newer release series than this server or a healthy peer, which

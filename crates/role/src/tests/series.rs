@@ -126,14 +126,16 @@ fn only_a_blocked_promotion_is_abandoned_for_a_replica_that_differs() {
 }
 
 #[test]
-fn mismatched_server_keeps_a_leadership_that_returns_after_the_transfer_interval() {
-    let mut node = TestNode::replica();
-    node.step(RoleInput::DataMismatch(true));
-    node.step(RoleInput::Peers(vec![candidate(OTHER, u64::MAX)]));
-    assert!(has_transfer(&node.lead(3)));
-    node.follow();
-    node.now += FailoverTimeouts::default().transfer_interval + ms(600);
-    assert_eq!(node.lead(5), [propose(5, None)]);
+fn mismatched_server_keeps_a_leadership_that_a_blocked_peer_returns() {
+    for (lag, yields_again) in [(u64::MAX, false), (0, true)] {
+        let mut node = TestNode::replica();
+        node.step(RoleInput::DataMismatch(true));
+        node.step(RoleInput::Peers(vec![candidate(OTHER, lag)]));
+        assert!(has_transfer(&node.lead(3)));
+        node.follow();
+        node.now += FailoverTimeouts::default().transfer_interval + ms(600);
+        assert_eq!(has_transfer(&node.lead(5)), yields_again);
+    }
 }
 
 #[test]
