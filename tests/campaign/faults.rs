@@ -552,18 +552,22 @@ async fn apply_fault(
             wipe(cluster, node, fault.kind == FaultKind::WipeNode).await?
         }
         FaultKind::FullDisk => log_disks[&node].fill(),
-        FaultKind::Switchover => {
-            let to = node.to_string();
-            // The switchover may be refused, and another node may have become primary by now.
-            let response = cluster
-                .run_command(peer, &["switchover", "--to", &to])
-                .await;
-            if let Err(error) = response {
-                println!("            switchover refused: {}", error.trim());
-            }
-        }
+        FaultKind::Switchover => request_switchover(cluster, peer, node).await,
     }
     Ok(())
+}
+
+/// Asks node `at` to make `target` the primary. The cluster may refuse.
+async fn request_switchover(cluster: &Cluster, at: NodeId, target: NodeId) {
+    // An overlapping fault may have frozen the node, and ends only after the command has returned.
+    if cluster.node(at).status().await.is_none() {
+        println!("            switchover skipped: node {at} does not respond");
+        return;
+    }
+    let to = target.to_string();
+    if let Err(error) = cluster.run_command(at, &["switchover", "--to", &to]).await {
+        println!("            switchover refused: {}", error.trim());
+    }
 }
 
 pub(crate) fn pause_node(cluster: &Cluster, node: NodeId) {
