@@ -475,6 +475,8 @@ pub(crate) struct FakeSessions {
     pub(crate) commit_until: Mutex<Option<Instant>>,
     /// How long killing all statements takes. If `None`, it completes immediately.
     pub(crate) stop_duration: Option<Duration>,
+    /// Held while all statements are being killed.
+    pub(crate) control_session: tokio::sync::Mutex<()>,
     /// The number of open sessions. The next field records its value each time that all statements
     /// have been killed.
     pub(crate) open: AtomicU64,
@@ -490,6 +492,7 @@ impl MysqldSessionControl for FakeSessions {
 
     fn stop_all_statements(&self) -> BoxFuture<'_, Option<BTreeMap<u32, Cancellation>>> {
         async {
+            let _session = self.control_session.lock().await;
             if let Some(time) = self.stop_duration {
                 tokio::time::sleep(time).await;
                 let open = self.open.load(Ordering::SeqCst);

@@ -69,13 +69,18 @@ impl Demotion {
         let (stop_statements, earlier) = self.update(epoch, |ending| {
             let stop_statements = ending.stop_statements.get_or_insert_with(|| {
                 let sessions = self.sessions.clone();
-                let stop = async move { sessions.stop_all_statements().await.map(Arc::new) };
+                // The timeout is inside, because this future is stored. If its callers gave up
+                // instead, it would keep the control session locked without ever being polled.
+                let stop = async move {
+                    let stopped = timeout(STOP_STATEMENTS_TIMEOUT, sessions.stop_all_statements());
+                    stopped.await.ok()?.map(Arc::new)
+                };
                 stop.boxed().shared()
             });
             ending.revoked_sessions += 1;
             (stop_statements.clone(), ending.revoked_sessions - 1)
         });
-        let _ = timeout(STOP_STATEMENTS_TIMEOUT, stop_statements).await;
+        stop_statements.await;
         earlier
     }
 
@@ -91,12 +96,30 @@ impl Demotion {
         };
         // If the gate had no session left to close, mysqld was not asked.
         let mut cancelled = match stop_statements {
-            Some(stop) => BTreeMap::clone(&*timeout(STOP_STATEMENTS_TIMEOUT, stop).await.ok()??),
+            Some(stop) => BTreeMap::clone(&*stop.await?),
             None if self.sessions.check_accepts_clients().await.is_ok() => BTreeMap::new(),
             // A crash closes every connection.
             None => return None,
         };
         cancelled.extend(closed.into_iter().map(|id| (id, Cancellation::Connection)));
         Some(Arc::new(cancelled))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{FakeSessions, epoch};
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_server_does_not_leave_the_control_session_locked() {
+        let sessions = Arc::new(FakeSessions {
+            stop_duration: Some(2 * STOP_STATEMENTS_TIMEOUT),
+            ..FakeSessions::default()
+        });
+        let demotion = Demotion::new(sessions.clone());
+        demotion.stop_statements_once(epoch(1)).await;
+        assert!(sessions.control_session.try_lock().is_ok());
+        assert!(demotion.cancelled_statements(epoch(1)).await.is_none());
     }
 }
