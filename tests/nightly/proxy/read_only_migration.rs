@@ -1,8 +1,12 @@
 //! Sessions on the read-only port move to another server when theirs fails, is promoted, or lags too much.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use quorate_tests::{Cluster, SqlClient, SqlError, can_log_in, eventually, messages, mysql};
+use futures_util::future::try_join_all;
+use quorate_tests::{
+    Cluster, Signal, SqlClient, SqlError, can_log_in, eventually, messages, mysql,
+};
 use quorate_types::NodeId;
 use tokio::time::Instant;
 
@@ -91,6 +95,51 @@ async fn sessions_move_to_another_replica() {
     cluster.stop();
 }
 
+/// Some reads are waiting for their read index when the replica fails. They must not delay the others.
+#[tokio::test(flavor = "multi_thread")]
+async fn linearizable_reads_in_flight_move_to_the_other_replica() {
+    let mysql = mysql().await;
+    let config = "[read_only]\nfreshness = \"linearizable\"\nfall_back_to_primary = false\n";
+    let (mut cluster, _certs) =
+        Cluster::start_with_session_migration("busy-fresh-reads", BINARY, config).await;
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
+    let port = cluster.node(primary).ports.read_only;
+    let mut writer = cluster.connect(primary).await;
+    writer
+        .run_all(&["CREATE TABLE t (v INT)", "INSERT INTO t VALUES (0)"])
+        .await;
+    cluster.wait_until_healthy(TIMEOUT).await;
+    assert!(can_log_in(&mysql, ("app", "app"), port, "REQUIRED"));
+    let mut readers = open_readers(port).await;
+
+    for _ in 0..6 {
+        let serving = assert_all_read(&cluster, &mut readers, 0).await;
+        let lost_port = cluster.node(serving).ports.mysql.to_string();
+        let reads = AtomicUsize::new(0);
+        let read_until_moved = readers.iter_mut().map(|reader| async {
+            while reader.value("SELECT @@port FROM t").await? == lost_port {
+                reads.fetch_add(1, Ordering::Relaxed);
+            }
+            Ok::<_, SqlError>(())
+        });
+        let kill = async {
+            let is_busy = async || reads.load(Ordering::Relaxed) > 10 * READERS;
+            assert!(eventually(TIMEOUT, is_busy).await, "the reads stalled");
+            cluster.node(serving).signal(Signal::KILL);
+            Instant::now()
+        };
+        let (moved, killed_at) = tokio::join!(try_join_all(read_until_moved), kill);
+        moved.expect("a read failed although one replica was healthy");
+        let pause = killed_at.elapsed();
+        println!("all sessions read again after {pause:?}");
+        assert!(pause < MAX_READ_DURATION, "{pause:?}");
+        cluster.kill_node(serving).await;
+        cluster.node_mut(serving).start(false);
+        cluster.wait_until_healthy(TIMEOUT).await;
+    }
+    cluster.stop();
+}
+
 /// Opens `READERS` sessions on the read-only port, each with a non-default time zone.
 async fn open_readers(port: u16) -> Vec<SqlClient> {
     let mut readers = Vec::new();
@@ -126,7 +175,7 @@ async fn assert_all_read(cluster: &Cluster, readers: &mut [SqlClient], value: u6
         let rows = reader.rows("SELECT @@port, @@time_zone, v FROM t").await?;
         Ok::<_, SqlError>(rows[0].clone())
     });
-    let all = futures_util::future::try_join_all(reads).await;
+    let all = try_join_all(reads).await;
     let all = all.expect("a read-only session failed instead of migrating");
     let port = all[0][0].clone();
     for row in &all {

@@ -11,12 +11,14 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use quorate_mysql_wire::HandshakeResponse;
 use quorate_net::BoxIo;
 use quorate_types::{NodeId, ReadFreshness};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::ServerDependentViewNames;
@@ -47,6 +49,13 @@ pub(crate) struct SessionReadFreshness {
     may_have_snapshot: AtomicBool,
     /// Whether the replica has confirmed that snapshot during the request's wait.
     has_snapshot: AtomicBool,
+}
+
+/// The reason why a request need not wait any longer.
+#[derive(PartialEq, Eq)]
+enum WaitEnd {
+    ReplicaIsFresh,
+    HasSnapshot,
 }
 
 impl SessionReadFreshness {
@@ -164,11 +173,50 @@ impl SessionReadFreshness {
         if let Some(id) = connection_id.filter(|_| self.may_have_snapshot.load(Ordering::Relaxed)) {
             sleep(SNAPSHOT_CHECK_DELAY).await;
             if self.coordinator.source.has_snapshot(node, id).await {
-                self.has_snapshot.store(true, Ordering::Relaxed);
-                return self.set_skips_waits(true);
+                return;
             }
         }
         std::future::pending().await
+    }
+
+    /// Waits until a request may be sent to `node`, or until the timeout.
+    ///
+    /// The wait takes locks that all sessions share. It runs in its own task, because a session
+    /// does not poll a lost connection while it migrates. Dropping this future cancels that task.
+    async fn wait_in_task(
+        self: Arc<Self>,
+        node: NodeId,
+        connection_id: Option<u32>,
+        connected_at: Instant,
+        freshness: ReadFreshness,
+    ) -> Result<(), FreshnessRequirementError> {
+        let session = self.clone();
+        let mut wait = Box::pin(async move {
+            let fresh = session.wait(node, connected_at, freshness, FRESH_READ_TIMEOUT);
+            tokio::select! {
+                biased;
+                result = fresh => result.map(|()| WaitEnd::ReplicaIsFresh),
+                () = session.confirm_snapshot(node, connection_id) => Ok(WaitEnd::HasSnapshot),
+            }
+        });
+        // A wait that the cached indexes satisfy needs no task.
+        let end = match wait.as_mut().now_or_never() {
+            Some(end) => end?,
+            None => match JoinSet::from_iter([wait]).join_next().await {
+                Some(Ok(end)) => end?,
+                Some(Err(_)) | None => {
+                    return Err(FreshnessRequirementError::Timeout {
+                        max_wait: FRESH_READ_TIMEOUT,
+                        last_error: FreshReadError::ShuttingDown,
+                    });
+                }
+            },
+        };
+        if end == WaitEnd::HasSnapshot {
+            self.has_snapshot.store(true, Ordering::Relaxed);
+            self.set_skips_waits(true);
+        }
+        Ok(())
     }
 
     /// An invalid level is still reported at the first request.
@@ -260,15 +308,7 @@ impl ReplicaCatchUpStream {
             None => {
                 let freshness = self.requirement.requested().map_err(Error::other)?;
                 let (session, id) = (self.requirement.clone(), self.greeting.session_id());
-                let (node, connected_at) = (self.node, self.connected_at);
-                let wait = async move {
-                    let fresh = session.wait(node, connected_at, freshness, FRESH_READ_TIMEOUT);
-                    tokio::select! {
-                        biased;
-                        result = fresh => result,
-                        () = session.confirm_snapshot(node, id) => Ok(()),
-                    }
-                };
+                let wait = session.wait_in_task(self.node, id, self.connected_at, freshness);
                 pending_wait.insert(Box::pin(wait))
             }
         };

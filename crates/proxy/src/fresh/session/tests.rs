@@ -173,3 +173,20 @@ async fn abandoned_wait_does_not_block_other_sessions() {
         .await
         .unwrap();
 }
+
+/// A session does not poll its lost connection while it looks for another replica.
+#[tokio::test(start_paused = true)]
+async fn wait_on_a_lost_replica_does_not_block_the_search_for_another() {
+    let source = Arc::new(FakeReadSource {
+        freshness: ReadFreshness::Within(Duration::ZERO),
+        ..FakeReadSource::default()
+    });
+    let coordinator = Arc::new(ReplicaCatchUpWaiter::new(source, Arc::default()));
+    let requirement = Arc::new(SessionReadFreshness::new(coordinator));
+    let (near, _server) = duplex(1024);
+    let mut lost = requirement.wrap_connection(NODE, BoxIo::new(near));
+    lost.write_all(&login(b"")).await.unwrap();
+    let sent = timeout(Duration::ZERO, lost.write_all(QUERY)).await;
+    assert!(sent.is_err(), "{sent:?}");
+    requirement.check_replica(NodeId(3)).await.unwrap();
+}
