@@ -557,13 +557,14 @@ async fn apply_fault(
     Ok(())
 }
 
-/// Asks node `at` to make `target` the primary. The cluster may refuse.
-async fn request_switchover(cluster: &Cluster, at: NodeId, target: NodeId) {
-    // An overlapping fault may have frozen the node, and ends only after the command has returned.
-    if cluster.node(at).status().await.is_none() {
-        println!("            switchover skipped: node {at} does not respond");
-        return;
-    }
+/// Asks `peer` to make `target` the primary. The cluster may refuse.
+async fn request_switchover(cluster: &Cluster, peer: NodeId, target: NodeId) {
+    // An overlapping fault may have frozen one node. The test resumes that node only after this
+    // command has returned, so the command must go to another one.
+    let at = match cluster.node(peer).is_frozen() {
+        true => target,
+        false => peer,
+    };
     let to = target.to_string();
     if let Err(error) = cluster.run_command(at, &["switchover", "--to", &to]).await {
         println!("            switchover refused: {}", error.trim());

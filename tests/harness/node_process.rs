@@ -115,6 +115,14 @@ impl NodeProcess {
         memory_kib(pid, name)
     }
 
+    /// Returns whether `SIGSTOP` has stopped the sidecar.
+    #[must_use]
+    pub fn is_frozen(&self) -> bool {
+        self.pid()
+            .and_then(|pid| std::fs::read_to_string(format!("/proc/{pid}/status")).ok())
+            .is_some_and(|status| status.contains("\nState:\tT"))
+    }
+
     #[must_use]
     pub fn new(id: NodeId, dir: PathBuf, ports: NodePorts, binary: PathBuf) -> Self {
         Self {
