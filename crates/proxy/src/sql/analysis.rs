@@ -315,7 +315,6 @@ impl StatementInfo {
         } else {
             SessionStateEffect::Multiple(each().collect())
         };
-        let found_rows_effects = all.iter().map(|one| one.found_rows_effect);
         let any = |is: fn(&Self) -> bool| all.iter().any(is);
         Self {
             kind: all[0].kind,
@@ -329,7 +328,7 @@ impl StatementInfo {
             reveals_data: any(|one| one.reveals_data),
             reads_diagnostics: any(|one| one.reads_diagnostics),
             reads_found_rows: any(|one| one.reads_found_rows),
-            found_rows_effect: found_rows_effects.max().unwrap_or_default(),
+            found_rows_effect: found_rows_effect_of_all(&all),
             reads_connection_id: any(|one| one.reads_connection_id),
             uses_insert_id: any(|one| one.uses_insert_id),
             sets_insert_id: any(|one| one.sets_insert_id),
@@ -461,6 +460,21 @@ fn executed_now<'a>(
         .enumerate()
         .filter(move |(index, _)| !body.contains(index))
         .map(|(_, one)| one)
+}
+
+/// Returns the effect of a command's statements on `FOUND_ROWS()`. Those after the possible start of
+/// a stored program may belong to its body, which is not executed now.
+fn found_rows_effect_of_all(all: &[StatementInfo]) -> FoundRowsEffect {
+    use StatementKind::{Alter, Create};
+    let definition = all
+        .iter()
+        .position(|one| matches!(one.kind, Create(DdlTarget::Other) | Alter(DdlTarget::Other)));
+    let executed = &all[..definition.unwrap_or(all.len())];
+    let effects = executed.iter().map(|one| one.found_rows_effect);
+    effects
+        .chain(definition.map(|_| FoundRowsEffect::MaySet))
+        .max()
+        .unwrap_or_default()
 }
 
 fn binlog_bypass_of_all(

@@ -124,6 +124,7 @@ fn found_rows_of_replica_lasts_until_primary_may_set_it() {
         let message = format!("Rows matched: {matched}  Changed: 0  Warnings: 1");
         [OK, &[message.len() as u8], message.as_bytes()].concat()
     };
+    let trigger = "CREATE TRIGGER g BEFORE INSERT ON t FOR EACH ROW BEGIN DO 1; DO 2; END";
     for (text, response, expected) in [
         ("UPDATE t SET a = a", updated(10), CurrentServer),
         ("UPDATE t SET a = 1 WHERE a < 0", updated(0), Unknown),
@@ -132,6 +133,19 @@ fn found_rows_of_replica_lasts_until_primary_may_set_it() {
         ("INSERT INTO t VALUES (1)", ERROR.to_vec(), Replica),
         ("INSERT INTO t SELECT 1", OK.to_vec(), Unknown),
         ("SELECT (TABLE t)", ERROR.to_vec(), Unknown),
+        (trigger, OK.to_vec(), Unknown),
+        (
+            "CREATE DEFINER = a@b PROCEDURE p() BEGIN SELECT 1; SELECT 2; END",
+            OK.to_vec(),
+            Unknown,
+        ),
+        (
+            "COMMIT; ALTER EVENT e DO BEGIN DO 1; DO 2; END",
+            OK.to_vec(),
+            Unknown,
+        ),
+        (&format!("DO 0; {trigger}"), OK.to_vec(), CurrentServer),
+        ("CREATE TABLE t (a INT); DO 0", OK.to_vec(), CurrentServer),
     ] {
         let mut session = session();
         session.state.found_rows = Replica;
