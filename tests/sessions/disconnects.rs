@@ -18,6 +18,8 @@ const RELEASED_REASON_PREFIX: &str = "go on with it (";
 enum Cause {
     /// A command contains one of these lowercase texts.
     Sent(&'static [&'static str]),
+    /// Likewise, and that command has several statements.
+    SentInBatch(&'static [&'static str]),
     /// A command that contains one of these texts has failed.
     Failed(&'static [&'static str]),
     /// The last command contains one of these texts.
@@ -29,7 +31,7 @@ enum Cause {
     /// Likewise, and the command is a read. It fails as on a plain server, without an error packet.
     ReadInFlight,
 }
-use Cause::{Failed, InFlight, ReadInFlight, ReadingResults, Sending, Sent};
+use Cause::{Failed, InFlight, ReadInFlight, ReadingResults, Sending, Sent, SentInBatch};
 
 const USER_VARIABLES: &[&str] = &["@a", "@b", "@c", "@`a`", "@p", "@id"];
 const PROGRAMS: &[&str] = &["create function", "create trigger", "create procedure"];
@@ -61,6 +63,11 @@ const REASONS: &[(&str, Cause)] = &[
         Sent(&["prepare p", "execute p"]),
     ),
     ("multi-statement command", Sent(&["; "])),
+    // The later statements may have used a global value, which the port reads only afterwards.
+    (
+        "settings are unknown",
+        SentInBatch(&["= default", "=default", "names default", "@@global."]),
+    ),
     ("a stored procedure may have changed", Sent(&["call "])),
     ("a function or trigger", Sent(PROGRAMS)),
     // The port knows programs by name without their schema, and another session may have defined its
@@ -168,7 +175,7 @@ impl Disconnect<'_> {
             let is_due = match cause {
                 InFlight | ReadInFlight => self.has_primary_changed && self.may_be_in_flight,
                 ReadingResults(_) => self.has_primary_changed || self.uses_split_port,
-                Sent(_) | Failed(_) | Sending(_) => self.has_primary_changed,
+                Sent(_) | SentInBatch(_) | Failed(_) | Sending(_) => self.has_primary_changed,
             };
             if is_due {
                 return Justification::Script;
@@ -183,6 +190,9 @@ impl Disconnect<'_> {
             Sent(texts) => self
                 .lasting_commands()
                 .any(|(step, _)| contains(step, texts)),
+            SentInBatch(texts) => self
+                .lasting_commands()
+                .any(|(step, _)| contains(step, &["; "]) && contains(step, texts)),
             Failed(texts) => self.lasting_commands().any(|(step, responses)| {
                 matches!(responses.last(), Some(Response::Error { .. })) && contains(step, texts)
             }),
