@@ -202,6 +202,13 @@ pub const MUTATIONS: &[Mutation] = &[
     )
     .in_scenario("applier-fails-at-election"),
     mutation(
+        "successor-needs-no-log",
+        "a leader whose mysqld is down transfers leadership to a node that is missing entries",
+        InjectedBugKind::Rule(Rule::SuccessorNeedsTheLog),
+        1,
+    )
+    .in_scenario("last-server-misses-entries"),
+    mutation(
         "any-epoch-counts",
         "a transaction from an epoch that has ended is accepted",
         InjectedBugKind::Rule(Rule::EpochOfTheCapture),

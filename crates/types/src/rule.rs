@@ -76,6 +76,8 @@ pub enum Rule {
     ResponsesNeedPing,
     /// A leader waits briefly for a replica that has just become unhealthy, before it transfers leadership.
     LeaderWaitsForItsReplica,
+    /// A leader whose mysqld is down transfers leadership only to a node that has its whole log.
+    SuccessorNeedsTheLog,
     /// After error 1213, the statements of a lost transaction are refused until the client ends it.
     LostTransactionsAreRefused,
     /// A `COMMIT` that has failed also fails if the client repeats it.

@@ -120,6 +120,29 @@ pub(super) fn applier_fails_at_election(cluster: &mut Cluster) -> Result<(), Vio
     cluster.run_for(seconds(2))
 }
 
+pub(super) fn last_server_misses_entries(cluster: &mut Cluster) -> Result<(), Violation> {
+    let node = wait_for_primary(cluster)?;
+    let others = cluster.others(node);
+    let behind = others[0];
+    // Heartbeats and status reports still pass, so the node looks healthy.
+    let crashed = cluster.others(behind);
+    for peer in &crashed {
+        cluster.drop_large_messages(*peer, behind, 1400);
+    }
+    cluster.load(node, 200);
+    cluster.run_for(seconds(2))?;
+    let last_log = |node| Some(cluster.probe(node)?.raft().last_log);
+    if last_log(behind) >= last_log(node) {
+        return Err(Violation(format!("n{behind} has not fallen behind")));
+    }
+    for peer in &crashed {
+        cluster.kill_server(*peer);
+    }
+    cluster.write(node, seconds(15))?;
+    cluster.join_all();
+    cluster.run_for(seconds(2))
+}
+
 /// Slows the replicas' appliers until they are minutes behind, and returns the primary.
 fn slow_down_replicas(cluster: &mut Cluster) -> Result<NodeId, Violation> {
     let node = wait_for_primary(cluster)?;

@@ -417,6 +417,11 @@ pub const SCENARIOS: &[Scenario] = &[
         liveness::applier_fails_at_election,
     ),
     Scenario::new(
+        "last-server-misses-entries",
+        "two crashed servers are repaired while the third node is too far behind to be elected",
+        liveness::last_server_misses_entries,
+    ),
+    Scenario::new(
         "slow-appliers",
         "a restarted primary serves long before very slow replicas have caught up",
         liveness::slow_appliers,

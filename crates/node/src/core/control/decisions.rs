@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quorate_role::{FailoverCandidate, ReleaseSeries, RoleInput};
-use quorate_types::{ClusterView, Epoch, NodeId, NodeView, Role};
+use quorate_types::{ClusterView, Epoch, NodeId, NodeView, Role, Rule};
 use tokio::time::Instant;
 
 use crate::core::context::NodeContext;
@@ -115,11 +115,16 @@ impl ClusterViewEvaluator {
 
     fn candidates(&self, view: &ClusterView, own_series: ReleaseSeries) -> Vec<FailoverCandidate> {
         let raft = self.context.raft_view();
-        // A witness that is the leader must ship its log first: a node that is missing entries
-        // could not take over.
+        // A leader without a server must ship its log first. A node that is missing entries could
+        // not take over, and the failed transfer would end the term that the repairs need.
+        let own = view.nodes.get(&self.context.node());
+        let is_server_down =
+            own.is_some_and(|own| matches!(own.role, Role::Repairing | Role::Cloning));
+        let ships_log =
+            self.context.config.witness || (is_server_down && Rule::SuccessorNeedsTheLog.holds());
         let has_complete_log = |id: NodeId| {
             let matched = raft.matched.get(&id).copied().flatten();
-            !self.context.config.witness || matched >= raft.last_log
+            !ships_log || matched >= raft.last_log
         };
         let others = raft.voters.iter().filter(|id| **id != self.context.node());
         let mut candidates = candidates(view, others, has_complete_log, own_series);
