@@ -95,7 +95,7 @@ pub use logs::PEER_LOST;
 pub use machines::{Machines, Packets, exec_in_private_network, run_in_private_network};
 pub use mock_node::{healthy_view, status_output};
 pub use mysqld_process::MysqldProcess;
-pub use node_process::{NodeProcess, Signal};
+pub use node_process::{NodeProcess, Signal, process_state};
 pub use options::ClusterOptions;
 pub use packet_filter::PacketFilter;
 pub use polling::{eventually, wait_for};

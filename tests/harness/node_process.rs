@@ -118,9 +118,7 @@ impl NodeProcess {
     /// Returns whether `SIGSTOP` has stopped the sidecar.
     #[must_use]
     pub fn is_frozen(&self) -> bool {
-        self.pid()
-            .and_then(|pid| std::fs::read_to_string(format!("/proc/{pid}/status")).ok())
-            .is_some_and(|status| status.contains("\nState:\tT"))
+        self.pid().and_then(process_state) == Some('T')
     }
 
     #[must_use]
@@ -405,6 +403,13 @@ fn describe_threads(pid: u32) -> Vec<String> {
             )
         })
         .collect()
+}
+
+/// Returns the state letter of a process from `/proc`, or `None` if the process does not exist.
+#[must_use]
+pub fn process_state(pid: u32) -> Option<char> {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    stat.rsplit_once(") ")?.1.chars().next()
 }
 
 fn signal_pid(pid: u32, signal: Signal) {

@@ -7,7 +7,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
 use std::time::Duration;
 
-use quorate_tests::{Cluster, ClusterOptions, Signal, SqlClient, eventually, messages};
+use quorate_tests::{
+    Cluster, ClusterOptions, Signal, SqlClient, eventually, messages, process_state,
+};
 use quorate_types::NodeId;
 use rustix::process::{Pid, kill_process};
 use tokio::process::{Child, Command};
@@ -153,12 +155,6 @@ async fn run_drill(
 
 fn is_stopped(pid: u32) -> bool {
     process_state(pid) == Some('T')
-}
-
-/// Returns the state letter of a process from `/proc`, or `None` if the process does not exist.
-fn process_state(pid: u32) -> Option<char> {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    stat.rsplit_once(") ")?.1.chars().next()
 }
 
 /// Checks that a frozen node is resumed even if the drill is interrupted or killed.
