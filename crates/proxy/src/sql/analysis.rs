@@ -328,7 +328,7 @@ impl StatementInfo {
             reveals_data: any(|one| one.reveals_data),
             reads_diagnostics: any(|one| one.reads_diagnostics),
             reads_found_rows: any(|one| one.reads_found_rows),
-            found_rows_effect: found_rows_effect_of_all(&all),
+            found_rows_effect: found_rows_effect_of_all(parts, &all, dialect),
             reads_connection_id: any(|one| one.reads_connection_id),
             uses_insert_id: any(|one| one.uses_insert_id),
             sets_insert_id: any(|one| one.sets_insert_id),
@@ -424,6 +424,8 @@ impl StatementInfo {
     }
 }
 
+const PROGRAM_KINDS: &[&str] = &["procedure", "function", "trigger", "event"];
+
 fn is_untrackable(one: &StatementInfo) -> bool {
     one.kind == StatementKind::Call || matches!(one.effect, SessionStateEffect::TransientPin(_))
 }
@@ -464,11 +466,23 @@ fn executed_now<'a>(
 
 /// Returns the effect of a command's statements on `FOUND_ROWS()`. Those after the possible start of
 /// a stored program may belong to its body, which is not executed now.
-fn found_rows_effect_of_all(all: &[StatementInfo]) -> FoundRowsEffect {
+fn found_rows_effect_of_all(
+    parts: &[&[u8]],
+    all: &[StatementInfo],
+    dialect: SqlDialect,
+) -> FoundRowsEffect {
     use StatementKind::{Alter, Create};
-    let definition = all
-        .iter()
-        .position(|one| matches!(one.kind, Create(DdlTarget::Other) | Alter(DdlTarget::Other)));
+    let definition = parts.iter().zip(all).position(|(part, one)| {
+        // A version comment can hide the kind of statement.
+        let may_define = match one.kind {
+            Create(target) | Alter(target) => {
+                matches!(target, DdlTarget::Other | DdlTarget::Unknown)
+            }
+            kind => kind == StatementKind::Other,
+        };
+        may_define
+            && SqlTokenizer::with_dialect(part, dialect).any(|token| token.is_any(PROGRAM_KINDS))
+    });
     let executed = &all[..definition.unwrap_or(all.len())];
     let effects = executed.iter().map(|one| one.found_rows_effect);
     effects
@@ -510,7 +524,7 @@ fn defines_program(text: &[u8], dialect: SqlDialect) -> bool {
     let is_definition = tokens.next().is_some_and(|first| first.is_word("create"))
         && (0..12)
             .map_while(|_| tokens.next())
-            .any(|token| token.is_any(&["procedure", "function", "trigger", "event"]));
+            .any(|token| token.is_any(PROGRAM_KINDS));
     is_definition && scan_effect(tokens).is_none()
 }
 

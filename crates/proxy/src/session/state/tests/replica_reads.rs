@@ -124,6 +124,7 @@ fn found_rows_of_replica_lasts_until_primary_may_set_it() {
         let message = format!("Rows matched: {matched}  Changed: 0  Warnings: 1");
         [OK, &[message.len() as u8], message.as_bytes()].concat()
     };
+    let procedure = "PROCEDURE p() BEGIN SELECT 1; SELECT 2; END";
     let trigger = "CREATE TRIGGER g BEFORE INSERT ON t FOR EACH ROW BEGIN DO 1; DO 2; END";
     for (text, response, expected) in [
         ("UPDATE t SET a = a", updated(10), CurrentServer),
@@ -135,7 +136,7 @@ fn found_rows_of_replica_lasts_until_primary_may_set_it() {
         ("SELECT (TABLE t)", ERROR.to_vec(), Unknown),
         (trigger, OK.to_vec(), Unknown),
         (
-            "CREATE DEFINER = a@b PROCEDURE p() BEGIN SELECT 1; SELECT 2; END",
+            &format!("CREATE DEFINER = a@b {procedure}"),
             OK.to_vec(),
             Unknown,
         ),
@@ -146,6 +147,26 @@ fn found_rows_of_replica_lasts_until_primary_may_set_it() {
         ),
         (&format!("DO 0; {trigger}"), OK.to_vec(), CurrentServer),
         ("CREATE TABLE t (a INT); DO 0", OK.to_vec(), CurrentServer),
+        (
+            "CREATE TEMPORARY TABLE t (a INT); DO 0",
+            OK.to_vec(),
+            CurrentServer,
+        ),
+        (
+            "CREATE VIEW v AS SELECT 1; DO 0",
+            OK.to_vec(),
+            CurrentServer,
+        ),
+        (
+            &format!("CREATE /*!80400 DEFINER = a@b */ {procedure}"),
+            OK.to_vec(),
+            Unknown,
+        ),
+        (
+            &format!("/*!80400 CREATE */ {procedure}"),
+            OK.to_vec(),
+            Unknown,
+        ),
     ] {
         let mut session = session();
         session.state.found_rows = Replica;
