@@ -96,6 +96,18 @@ fn strip_lost_info(reference: &Response, cluster: &Response) -> Response {
     reference
 }
 
+/// Removes the flag for a read-only transaction from the reference's OK response if the cluster's
+/// lacks it. The port's own OK shows a lost transaction as open, but not its access mode.
+pub(crate) fn strip_read_only_flag(reference: &mut [Response], cluster: &[Response]) {
+    const READ_ONLY: u16 = 1 << 13;
+    if let ([Response::Ok { status, .. }], [Response::Ok { status: own, .. }]) =
+        (reference, cluster)
+        && own & READ_ONLY == 0
+    {
+        *status &= !READ_ONLY;
+    }
+}
+
 /// Splits `text` into alternating runs of digits and other characters.
 fn tokenize(text: &str) -> impl Iterator<Item = &str> {
     let is_digit = |c: char| c.is_ascii_digit();

@@ -10,7 +10,7 @@ use quorate_tests::{Cluster, SqlClient, eventually};
 use quorate_types::NodeId;
 
 use crate::client::RawClient;
-use crate::compare::AutoIncrementMap;
+use crate::compare::{AutoIncrementMap, strip_read_only_flag};
 use crate::disconnects::{Disconnect, Justification};
 use crate::fixtures::{self, ADMIN_ACCOUNT, SESSION_ACCOUNT};
 use crate::global_settings::GlobalChange;
@@ -568,7 +568,7 @@ async fn compare_with_reference(
             has_other_diagnostics = true;
             continue;
         }
-        let expected = reference.execute(step).await;
+        let mut expected = reference.execute(step).await;
         if has_other_diagnostics && step.reads_diagnostics() {
             continue;
         }
@@ -576,12 +576,17 @@ async fn compare_with_reference(
         // command. The proxy's own commands end that earlier.
         has_other_diagnostics = matches!(actual[..], [Response::Error { code: 1243, .. }]);
         // In a lost transaction, the port itself responds to these commands.
-        let is_unwinding = matches!(step, ScriptStep::Query(sql) if sql.starts_with("ROLLBACK TO") || sql.starts_with("RELEASE"))
-            && session.script.primary_changes.iter().any(|at| *at <= index);
-        if (*step == ScriptStep::Ping || is_unwinding)
+        let may_be_lost = session.script.primary_changes.iter().any(|at| *at <= index);
+        let is_own = |start: &str| {
+            may_be_lost && matches!(step, ScriptStep::Query(sql) if sql.starts_with(start))
+        };
+        if (*step == ScriptStep::Ping || is_own("ROLLBACK TO") || is_own("RELEASE"))
             && matches!(actual[..], [Response::Ok { .. }])
         {
             continue;
+        }
+        if is_own("SAVEPOINT") {
+            strip_read_only_flag(&mut expected, actual);
         }
         if !ids.responses_match(&expected, actual) {
             result.mismatch = Some(ResponseMismatch::new(
