@@ -4,6 +4,7 @@ mod chaos;
 mod commit_outcome;
 mod disk_faults;
 mod drill;
+mod event_record;
 mod full_data_disk;
 mod full_log_disk;
 mod primary_hook;

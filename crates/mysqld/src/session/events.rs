@@ -27,6 +27,8 @@ pub struct ScheduledEvent {
     pub schema: String,
     pub name: String,
     pub is_enabled: bool,
+    /// Whether the event came from another primary, and has not been taken over.
+    pub is_replicated: bool,
     /// The time of a one-time event, in seconds since the Unix epoch.
     pub execute_at_s: Option<u64>,
     /// The `ENDS` of a recurring event, in the same unit.
@@ -60,6 +62,7 @@ impl AdminSession {
                 schema: text(0)?,
                 name: text(1)?,
                 is_enabled: text(2)? == "ENABLED",
+                is_replicated: text(2)?.ends_with("SIDE_DISABLED"),
                 execute_at_s: seconds(3),
                 ends_s: seconds(4),
             })

@@ -21,11 +21,13 @@ impl<N: Net, H: Host> JobRunner<N, H> {
     /// Enables the scheduled events, which MySQL keeps disabled on replicas. Called after the gate
     /// has opened, because the new primary must now run them. Retries until the epoch ends.
     pub(crate) async fn enable_events(&self, epoch: Epoch) {
+        let mut has_warned = false;
         while self.context.config.mysqld.enable_events
             && !self.server.writability.has_other_writer()
             && self.ensure_epoch_current(epoch).is_ok()
         {
-            let error = match timeout(ENABLE_EVENTS_TIMEOUT, self.take_over_events(epoch)).await {
+            let take_over = self.take_over_events(epoch, &mut has_warned);
+            let error = match timeout(ENABLE_EVENTS_TIMEOUT, take_over).await {
                 Ok(Ok(())) => return self.context.report_events_enabled(epoch, None),
                 // The next primary enables them.
                 _ if self.ensure_epoch_current(epoch).is_err() => return,
@@ -37,7 +39,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         }
     }
 
-    async fn take_over_events(&self, epoch: Epoch) -> Result<(), JobError> {
+    async fn take_over_events(&self, epoch: Epoch, has_warned: &mut bool) -> Result<(), JobError> {
         let mut session = self.server.session().await?;
         let events = session.scheduled_events().await?;
         if events.is_empty() {
@@ -51,14 +53,16 @@ impl<N: Net, H: Host> JobRunner<N, H> {
             .iter()
             .filter(|event| !previous.would_run(event, now_s));
         let disabled: Vec<_> = disabled.map(ScheduledEvent::quoted_name).collect();
+        // The next primary keeps what this one has enabled, even if this one fails halfway.
+        if !previous.is_complete && !*has_warned && events.iter().any(|event| event.is_replicated) {
+            let text = "had no current record of the disabled scheduled events: check which ones are enabled now";
+            tracing::info!("{text}");
+            self.context.recent.record(text.to_owned());
+            *has_warned = true;
+        }
         let count = session.take_over_events(&disabled).await?;
         if count > 0 {
             tracing::info!(count, ?disabled, "enabled the scheduled events");
-            if !previous.is_complete {
-                let text = "had no current record of the disabled scheduled events: check which ones are enabled now";
-                tracing::info!("{text}");
-                self.context.recent.record(text.to_owned());
-            }
         }
         Ok(())
     }
@@ -153,6 +157,7 @@ mod tests {
                 schema,
                 name,
                 is_enabled: false,
+                is_replicated: true,
                 execute_at_s,
                 ends_s,
             };
