@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::response::Response;
+use crate::response::{READ_ONLY_TRANSACTION, Response};
 
 /// The range of the test tables' `AUTO_INCREMENT` values. Scripts use no other numbers in this
 /// range.
@@ -96,15 +96,14 @@ fn strip_lost_info(reference: &Response, cluster: &Response) -> Response {
     reference
 }
 
-/// Removes the flag for a read-only transaction from the reference's OK response if the cluster's
-/// lacks it. The port's own OK shows a lost transaction as open, but not its access mode.
+/// Removes the flag for a read-only transaction from the reference's OK response if it is missing
+/// from the cluster's. The port's own OK shows a lost transaction as open, but not its access mode.
 pub(crate) fn strip_read_only_flag(reference: &mut [Response], cluster: &[Response]) {
-    const READ_ONLY: u16 = 1 << 13;
     if let ([Response::Ok { status, .. }], [Response::Ok { status: own, .. }]) =
         (reference, cluster)
-        && own & READ_ONLY == 0
+        && own & READ_ONLY_TRANSACTION == 0
     {
-        *status &= !READ_ONLY;
+        *status &= !READ_ONLY_TRANSACTION;
     }
 }
 

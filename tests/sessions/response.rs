@@ -3,10 +3,11 @@
 use std::fmt;
 
 pub(crate) const MORE_RESULTS: u16 = 1 << 3;
+pub(crate) const READ_ONLY_TRANSACTION: u16 = 1 << 13;
 /// Status flags that describe the session: in transaction, autocommit, cursor exists, no backslash
 /// escapes, and read-only transaction. Other flags, such as those about index use, are not
 /// compared.
-const SESSION_STATUS_FLAGS: u16 = 1 | 1 << 1 | 1 << 6 | 1 << 9 | 1 << 13;
+const SESSION_STATUS_FLAGS: u16 = 1 | 1 << 1 | 1 << 6 | 1 << 9 | READ_ONLY_TRANSACTION;
 
 /// A server's response to a command, or the reason why there was none.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -577,15 +577,17 @@ async fn compare_with_reference(
         has_other_diagnostics = matches!(actual[..], [Response::Error { code: 1243, .. }]);
         // In a lost transaction, the port itself responds to these commands.
         let may_be_lost = session.script.primary_changes.iter().any(|at| *at <= index);
-        let is_own = |start: &str| {
+        let port_may_answer = |start: &str| {
             may_be_lost && matches!(step, ScriptStep::Query(sql) if sql.starts_with(start))
         };
-        if (*step == ScriptStep::Ping || is_own("ROLLBACK TO") || is_own("RELEASE"))
+        if (*step == ScriptStep::Ping
+            || port_may_answer("ROLLBACK TO")
+            || port_may_answer("RELEASE"))
             && matches!(actual[..], [Response::Ok { .. }])
         {
             continue;
         }
-        if is_own("SAVEPOINT") {
+        if port_may_answer("SAVEPOINT") {
             strip_read_only_flag(&mut expected, actual);
         }
         if !ids.responses_match(&expected, actual) {

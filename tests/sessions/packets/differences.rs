@@ -2,11 +2,10 @@
 
 use bytes::Bytes;
 
-use crate::response::PacketReader;
+use crate::response::{PacketReader, READ_ONLY_TRANSACTION};
 
 pub(super) const CURSOR_EXISTS: u16 = 1 << 6;
 pub(super) const OUT_PARAMETERS: u16 = 1 << 12;
-const READ_ONLY_TRANSACTION: u16 = 1 << 13;
 const STATE_CHANGED: u16 = 1 << 14;
 const TRACK_STATE_CHANGE: u8 = 2;
 const TRACK_GTIDS: u8 = 3;
