@@ -209,6 +209,13 @@ pub const MUTATIONS: &[Mutation] = &[
     )
     .in_scenario("last-server-misses-entries"),
     mutation(
+        "successor-is-awaited-forever",
+        "a leader without a server keeps waiting for a node that receives none of its entries",
+        InjectedBugKind::Rule(Rule::StalledLogEndsTheWait),
+        1,
+    )
+    .in_scenario("leader-cannot-ship-its-log"),
+    mutation(
         "any-epoch-counts",
         "a transaction from an epoch that has ended is accepted",
         InjectedBugKind::Rule(Rule::EpochOfTheCapture),

@@ -78,6 +78,8 @@ pub enum Rule {
     LeaderWaitsForItsReplica,
     /// A leader whose mysqld is down transfers leadership only to a node that has its whole log.
     SuccessorNeedsTheLog,
+    /// That leader stops waiting for a node that receives none of its entries.
+    StalledLogEndsTheWait,
     /// After error 1213, the statements of a lost transaction are refused until the client ends it.
     LostTransactionsAreRefused,
     /// A `COMMIT` that has failed also fails if the client repeats it.

@@ -7,7 +7,7 @@ use quorate_types::NodeId;
 
 use super::{ms, seconds, wait_for_new_primary, wait_for_primary};
 use crate::cluster::{Cluster, Violation};
-use crate::mysqld::ServerLatency;
+use crate::mysqld::{LargeServerTimes, ServerLatency};
 use crate::random::Random;
 
 const ROUNDS: u64 = 4;
@@ -120,10 +120,13 @@ pub(super) fn applier_fails_at_election(cluster: &mut Cluster) -> Result<(), Vio
     cluster.run_for(seconds(2))
 }
 
-pub(super) fn last_server_misses_entries(cluster: &mut Cluster) -> Result<(), Violation> {
+/// Lets the log of a replica fall behind, and kills the other servers, which need `recovery` to restart. Returns that replica.
+fn crash_all_but_one_that_is_behind(
+    cluster: &mut Cluster,
+    recovery: Duration,
+) -> Result<NodeId, Violation> {
     let node = wait_for_primary(cluster)?;
-    let others = cluster.others(node);
-    let behind = others[0];
+    let behind = cluster.others(node)[0];
     // Heartbeats and status reports still pass, so the node looks healthy.
     let crashed = cluster.others(behind);
     for peer in &crashed {
@@ -135,12 +138,45 @@ pub(super) fn last_server_misses_entries(cluster: &mut Cluster) -> Result<(), Vi
     if last_log(behind) >= last_log(node) {
         return Err(Violation(format!("n{behind} has not fallen behind")));
     }
+    let times = LargeServerTimes {
+        recovery,
+        ..LargeServerTimes::default()
+    };
     for peer in &crashed {
+        cluster.set_large_server_times(*peer, times);
         cluster.kill_server(*peer);
     }
+    Ok(behind)
+}
+
+pub(super) fn last_server_misses_entries(cluster: &mut Cluster) -> Result<(), Violation> {
+    let node = wait_for_primary(cluster)?;
+    crash_all_but_one_that_is_behind(cluster, Duration::ZERO)?;
     cluster.write(node, seconds(15))?;
     cluster.join_all();
     cluster.run_for(seconds(2))
+}
+
+pub(super) fn leader_cannot_ship_its_log(cluster: &mut Cluster) -> Result<(), Violation> {
+    let behind = crash_all_but_one_that_is_behind(cluster, seconds(60))?;
+    // The old primary's own transfer fails in this time.
+    cluster.run_for(seconds(6))?;
+    let leads = |node: &NodeId| {
+        let probe = cluster.probe(*node);
+        probe.is_some_and(|probe| probe.raft().is_leader)
+    };
+    let (leaders, followers): (Vec<_>, Vec<_>) =
+        cluster.others(behind).into_iter().partition(leads);
+    let ([_], [follower]) = (&leaders[..], &followers[..]) else {
+        return Err(Violation(format!("the leaders are {leaders:?}")));
+    };
+    cluster.heal_link(*follower, behind);
+    cluster.write(behind, seconds(40))?;
+    for node in cluster.nodes() {
+        cluster.set_large_server_times(node, LargeServerTimes::default());
+    }
+    cluster.join_all();
+    cluster.run_for(seconds(50))
 }
 
 /// Slows the replicas' appliers until they are minutes behind, and returns the primary.

@@ -422,6 +422,11 @@ pub const SCENARIOS: &[Scenario] = &[
         liveness::last_server_misses_entries,
     ),
     Scenario::new(
+        "leader-cannot-ship-its-log",
+        "a leader without a server makes way for a node that can send the log to the last server",
+        liveness::leader_cannot_ship_its_log,
+    ),
+    Scenario::new(
         "slow-appliers",
         "a restarted primary serves long before very slow replicas have caught up",
         liveness::slow_appliers,

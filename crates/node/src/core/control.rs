@@ -5,6 +5,7 @@
 
 pub(crate) mod decisions;
 pub(crate) mod driver;
+mod log_shipping;
 
 use quorate_config::{Config, ErrantPolicy};
 use quorate_role::{FailoverTimeouts, ReplicationRoleStateMachine};

@@ -6,6 +6,7 @@ use quorate_role::{FailoverCandidate, ReleaseSeries, RoleInput};
 use quorate_types::{ClusterView, Epoch, NodeId, NodeView, Role, Rule};
 use tokio::time::Instant;
 
+use super::log_shipping::LogShipping;
 use crate::core::context::NodeContext;
 use crate::core::leader::candidates::{release_series, to_candidate};
 
@@ -19,6 +20,7 @@ pub(crate) struct ClusterViewEvaluator {
     /// The latest epoch that had a primary.
     last_epoch: Option<Epoch>,
     leader_contact_at: Instant,
+    log_shipping: LogShipping,
     last_sent: LastSentRoleMachineInputs,
 }
 
@@ -38,6 +40,7 @@ impl ClusterViewEvaluator {
             context: context.clone(),
             last_epoch: None,
             leader_contact_at: Instant::now(),
+            log_shipping: LogShipping::default(),
             last_sent: LastSentRoleMachineInputs::default(),
         }
     }
@@ -113,7 +116,11 @@ impl ClusterViewEvaluator {
         }
     }
 
-    fn candidates(&self, view: &ClusterView, own_series: ReleaseSeries) -> Vec<FailoverCandidate> {
+    fn candidates(
+        &mut self,
+        view: &ClusterView,
+        own_series: ReleaseSeries,
+    ) -> Vec<FailoverCandidate> {
         let raft = self.context.raft_view();
         // A leader without a server must ship its log first. A node that is missing entries could
         // not take over, and the failed transfer would end the term that the repairs need.
@@ -122,12 +129,17 @@ impl ClusterViewEvaluator {
             own.is_some_and(|own| matches!(own.role, Role::Repairing | Role::Cloning));
         let ships_log =
             self.context.config.witness || (is_server_down && Rule::SuccessorNeedsTheLog.holds());
-        let has_complete_log = |id: NodeId| {
+        let now = Instant::now();
+        match ships_log {
+            true => self.log_shipping.observe(&raft, now),
+            false => self.log_shipping = LogShipping::default(),
+        }
+        let needs_no_wait = |id: NodeId| {
             let matched = raft.matched.get(&id).copied().flatten();
-            !ships_log || matched >= raft.last_log
+            !ships_log || matched >= raft.last_log || self.log_shipping.has_stalled(id, now)
         };
         let others = raft.voters.iter().filter(|id| **id != self.context.node());
-        let mut candidates = candidates(view, others, has_complete_log, own_series);
+        let mut candidates = candidates(view, others, needs_no_wait, own_series);
         let pending_checks = self.context.shared.pending_checks.borrow();
         for candidate in &mut candidates {
             // A pending consistency check may still find a mismatch, which is reason enough to
@@ -155,7 +167,7 @@ fn lags_behind(own: &NodeView, candidates: &[FailoverCandidate], view: &ClusterV
 fn candidates<'a>(
     view: &ClusterView,
     voters: impl Iterator<Item = &'a NodeId>,
-    has_complete_log: impl Fn(NodeId) -> bool,
+    needs_no_wait: impl Fn(NodeId) -> bool,
     own_series: ReleaseSeries,
 ) -> Vec<FailoverCandidate> {
     let known = voters.filter_map(|id| Some((*id, view.nodes.get(id)?)));
@@ -163,7 +175,7 @@ fn candidates<'a>(
         .map(|(id, node)| {
             let found = to_candidate(id, node, own_series);
             FailoverCandidate {
-                healthy: found.healthy && has_complete_log(id),
+                healthy: found.healthy && needs_no_wait(id),
                 ..found
             }
         })
