@@ -12,6 +12,16 @@ use quorate_types::NodeId;
 use crate::BINARY;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
+/// Leaves a metadata lock with a prepared XA transaction, which only a restart of mysqld releases.
+const LOCK_WITHOUT_SESSION: &[&str] = &[
+    "SET sql_log_bin = 0",
+    "XA START 'x'",
+    "SELECT * FROM app.t",
+    "XA END 'x'",
+    "XA PREPARE 'x'",
+];
+const BLOCKED_THREADS: &str =
+    "SELECT SUM(state LIKE 'Waiting for table%') FROM performance_schema.processlist";
 
 /// Starts a cluster in which readers may block an applier for ten seconds. Also returns the
 /// primary's ID and a root session on it.
@@ -79,14 +89,7 @@ async fn stall_during_a_promotion_restarts_mysqld() {
     let (mut cluster, primary, mut root) = start("stalled-promotion", Some(3)).await;
     let replica = NodeId(3 - primary.0);
     let mut locker = cluster.node(replica).root().await;
-    let prepare = [
-        "SET sql_log_bin = 0",
-        "XA START 'x'",
-        "SELECT * FROM app.t",
-        "XA END 'x'",
-        "XA PREPARE 'x'",
-    ];
-    locker.run_all(&prepare).await;
+    locker.run_all(LOCK_WITHOUT_SESSION).await;
     let pid = cluster.node(replica).mysqld_pid();
     let change = ["ALTER TABLE app.t COMMENT 'x'", "UPDATE app.t SET v = 1"];
     root.run_all(&change).await;
@@ -103,19 +106,46 @@ async fn stall_during_a_promotion_restarts_mysqld() {
     cluster.stop();
 }
 
+/// A restarted sidecar stops the applier of the server that it adopts, and `STOP REPLICA` waits for the applier.
+#[tokio::test(flavor = "multi_thread")]
+async fn restarted_sidecar_repairs_a_stalled_applier() {
+    let (mut cluster, primary, mut root) = start("stalled-adoption", None).await;
+    let causes = [
+        (LOCK_WITHOUT_SESSION, true),
+        (&["LOCK TABLES app.t READ"], false),
+    ];
+    for (replica, (cause, needs_restart)) in cluster.others(primary).into_iter().zip(causes) {
+        let node = cluster.node(replica);
+        let (mut locker, mut observer) = (node.root().await, node.root().await);
+        locker.run_all(cause).await;
+        let pid = node.mysqld_pid();
+        let change = [
+            "ALTER TABLE app.t COMMENT 'x'",
+            "UPDATE app.t SET v = v + 1",
+        ];
+        root.run_all(&change).await;
+        let is_blocked = async || observer.value(BLOCKED_THREADS).await.as_deref() == Ok("1");
+        assert!(eventually(TIMEOUT, is_blocked).await);
+        cluster.node_mut(replica).kill();
+        cluster.node_mut(replica).start(false);
+        cluster.wait_until_healthy(2 * TIMEOUT).await;
+        assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
+        assert_eq!(cluster.node(replica).mysqld_pid() != pid, needs_restart);
+    }
+    cluster.stop();
+}
+
 /// A new setting needs a restart of the applier, which waits for its transaction, as it would for a long `ALTER TABLE`.
 #[tokio::test(flavor = "multi_thread")]
 async fn setting_that_waits_for_the_applier_occupies_one_connection() {
     const STOPS: &str =
         "SELECT COUNT(*) FROM performance_schema.processlist WHERE info LIKE 'STOP REPLICA%'";
-    const STATE: &str =
-        "SELECT SUM(state LIKE 'Waiting for table%') FROM performance_schema.processlist";
     let (cluster, primary, mut root) = start("setting-behind-applier", None).await;
     let replica = cluster.node(cluster.others(primary)[0]);
     let (mut locker, mut observer) = (replica.root().await, replica.root().await);
     locker.run_all(&["LOCK TABLES app.t READ"]).await;
     root.run_all(&["UPDATE app.t SET v = 1"]).await;
-    let is_blocked = async || observer.value(STATE).await.as_deref() == Ok("1");
+    let is_blocked = async || observer.value(BLOCKED_THREADS).await.as_deref() == Ok("1");
     assert!(eventually(TIMEOUT, is_blocked).await);
     root.run_all(&["SET GLOBAL div_precision_increment = 6"])
         .await;

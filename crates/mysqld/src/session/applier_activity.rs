@@ -6,8 +6,13 @@ use crate::session::process_list::ProcessListEntry;
 
 /// The user of the receiver, coordinator and worker threads in the process list.
 const REPLICATION_USER: &str = "system user";
-/// States of the receiver and the coordinator, which keep moving events while the workers are stuck.
-const RELAY_STATES: [&str; 3] = [
+/// States of the receiver and the coordinator, which keep connecting and moving events while the workers are stuck.
+const RELAY_STATES: [&str; 8] = [
+    "connecting to",
+    "reconnecting after",
+    "checking source version",
+    "registering replica",
+    "requesting binlog dump",
     "queueing source event",
     "flushing relay",
     "reading event from the relay log",
@@ -185,13 +190,16 @@ mod tests {
         let idle = |state: &str| ApplierState::Idle(state.to_owned());
         let receiving = "Queueing source event to the relay log";
         let global_lock = "Waiting for global read lock";
-        let cases: [(&[&str], _); 7] = [
+        let reconnecting = "Reconnecting after a failed source event read";
+        let stopping = "Waiting for workers to exit";
+        let cases: [(&[&str], _); 8] = [
             (&[], ApplierState::Working),
             (&["altering table", METADATA_LOCK], ApplierState::Working),
             (&["waiting for handler commit"], ApplierState::Working),
             (&[METADATA_LOCK, COMMIT_ORDER], blocked(METADATA_LOCK)),
             (&[global_lock, receiving], blocked(global_lock)),
             (&[COMMIT_ORDER, NO_EVENT], idle(COMMIT_ORDER)),
+            (&[reconnecting, stopping, COMMIT_ORDER], idle(COMMIT_ORDER)),
             (&[NO_EVENT], idle(NO_EVENT)),
         ];
         for (states, expected) in cases {

@@ -19,6 +19,7 @@ mod proposer;
 mod read_only_start;
 mod repair;
 mod scheduled_events;
+mod stalled_applier;
 mod stop;
 
 use std::sync::Arc;

@@ -18,6 +18,7 @@ pub(crate) mod gtid_floor;
 pub(crate) mod local_transactions;
 pub(crate) mod login_probe;
 pub(crate) mod replica_mode;
+pub(crate) mod stall_detector;
 pub(crate) mod state;
 pub(crate) mod variables;
 pub(crate) mod watchdog;

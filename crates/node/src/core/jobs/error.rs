@@ -43,6 +43,8 @@ pub(crate) enum JobError {
     GtidReuseCheck(#[from] GtidReuseCheckError),
     #[error("mysqld cannot open table {0} after a failed DDL statement, and must restart")]
     StaleTablespace(TableName),
+    #[error("the replication applier makes no progress ({0}), so mysqld must restart")]
+    ApplierStalled(String),
     #[error("timed out while {step}")]
     StepTimeout { step: &'static str },
     #[error("mysqld did not respond within {0:?}")]

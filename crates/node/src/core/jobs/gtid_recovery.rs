@@ -112,7 +112,8 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         if !plan.unrecorded.is_empty() {
             let session = state.session().await?;
             // An adopted mysqld may be in the middle of applying several transactions.
-            session.stop_replication_and_reset().await?;
+            let stop = async { Ok(session.stop_replication_and_reset().await?) };
+            self.unless_applier_stalls(stop).await?;
             facts.executed = session.gtid_executed().await?;
             plan = self.complete_and_plan(&mut facts).await?;
             if !plan.unrecorded.is_empty() {

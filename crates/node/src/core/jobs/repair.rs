@@ -247,9 +247,12 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         self.set_progress("starting replication");
         let session = state.session().await?;
         let settings = with_replica_overrides(&self.context.shared.settings.borrow());
-        initial_settings.extend(session.apply_shared_settings(&settings).await?);
-        self.server.gtid_floor.set(executed);
-        self.server.start_replication(session).await?;
+        let start = async {
+            initial_settings.extend(session.apply_shared_settings(&settings).await?);
+            self.server.gtid_floor.set(executed);
+            Ok(self.server.start_replication(session).await?)
+        };
+        self.unless_applier_stalls(start).await?;
         self.recipient.resume_earlier_permit();
         state.spare = Some(self.server.session().await?);
         if let Some(process) = process {

@@ -8,7 +8,6 @@ mod blocked_logins;
 mod offline_mode;
 mod remediation;
 mod slow_response;
-mod stall_detector;
 mod stalled_applier;
 
 use std::sync::Arc;
@@ -26,7 +25,6 @@ use tokio::time::{Instant, timeout};
 use self::blocked_logins::blocked_logins;
 use self::offline_mode::OfflineModeTracker;
 use self::slow_response::await_status;
-use self::stall_detector::StallDetector;
 use crate::core::context::NodeContext;
 use crate::core::leadership::apply_committed;
 use crate::core::monitor::health::{
@@ -34,6 +32,7 @@ use crate::core::monitor::health::{
 };
 use crate::core::monitor::runner::{CheckResult, CheckRun, PeriodicCheck};
 use crate::core::server::gtid_floor::extend_gtid_file;
+use crate::core::server::stall_detector::StallDetector;
 use crate::core::server::state::{MysqldProcessAndSessions, is_same_process};
 use crate::core::server::watchdog::UNRESPONSIVE;
 use crate::core::server::{ManagedServer, SERVER_RESPONSE_TIMEOUT};

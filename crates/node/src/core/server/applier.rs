@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use quorate_mysqld::Version;
+use quorate_mysqld::{AdminSession, AdminSessionError, Version};
 use quorate_replication::parse_failed_gtid;
 use quorate_types::{ClusterView, NodeId, NodeView, Role};
 use tokio::time::Instant;
@@ -96,6 +96,16 @@ pub(crate) fn clone_reason(error: &str, own: NodeId, view: &ClusterView) -> Stri
             others.join(", ")
         ),
     }
+}
+
+/// Kills the sessions that may block a stalled applier.
+pub(crate) async fn kill_blockers(session: &mut AdminSession) -> Result<(), AdminSessionError> {
+    let sessions = session.kill_applier_blockers().await?;
+    tracing::warn!(
+        sessions,
+        "the replication applier makes no progress; killed the sessions that may block it"
+    );
+    Ok(())
 }
 
 #[cfg(test)]

@@ -5,16 +5,15 @@ use std::time::Duration;
 use quorate_mysqld::{AdminSession, Host, ReplicationStatus, XaDeadlock};
 use quorate_net::Net;
 use quorate_role::{MysqldHealthEvent, RoleInput};
-use quorate_types::{ClusterView, error_chain};
+use quorate_types::error_chain;
 use tokio::time::{Instant, timeout};
 
 use super::slow_response::await_status;
-use super::stall_detector::{ApplierStallRecoveryStep, IDLE_TIMEOUT};
 use super::{HealthCheckFailure, HealthMonitor, await_response};
 use crate::core::server::SERVER_RESPONSE_TIMEOUT;
+use crate::core::server::applier::kill_blockers;
+use crate::core::server::stall_detector::{ApplierStallRecoveryStep, lock_wait_max};
 
-/// The limit for lock waits if `read_only.max_lag_s` allows any lag.
-const UNLIMITED_LAG_LOCK_WAIT_MAX: Duration = Duration::from_secs(3600);
 /// `STOP REPLICA` waits for the applier threads, so it may hang just as they do.
 const RESTART_REPLICATION_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -64,12 +63,7 @@ impl<N: Net, H: Host> HealthMonitor<N, H> {
         match repair {
             None => {}
             Some(ApplierStallRecoveryStep::KillBlockers) => {
-                let sessions = await_response(session.kill_applier_blockers()).await?;
-                tracing::warn!(
-                    sessions,
-                    "the replication applier makes no progress; killed the sessions that may \
-                     block it"
-                );
+                await_response(kill_blockers(session)).await?;
             }
             Some(ApplierStallRecoveryStep::RestartReplication) => {
                 self.restart_replication(session).await
@@ -126,18 +120,5 @@ impl<N: Net, H: Host> HealthMonitor<N, H> {
         self.stall_detector.on_server_restart();
         let stalled = RoleInput::Server(MysqldHealthEvent::ApplierStalled);
         self.context.notify_control(stalled).await;
-    }
-}
-
-/// Returns how long readers may block the applier.
-///
-/// While a healthy primary serves, they may cause as much lag as the configuration allows for reads. That does not delay
-/// a failover, because a promotion kills them. Without such a primary this server may be needed at once.
-fn lock_wait_max(view: &ClusterView, max_lag: Duration) -> Duration {
-    let primary = view.primary.and_then(|id| view.nodes.get(&id));
-    match primary.is_some_and(|primary| primary.has_fit_server()) {
-        false => IDLE_TIMEOUT,
-        true if max_lag.is_zero() => UNLIMITED_LAG_LOCK_WAIT_MAX,
-        true => max_lag.max(IDLE_TIMEOUT),
     }
 }

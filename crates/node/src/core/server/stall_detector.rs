@@ -7,13 +7,16 @@
 use std::time::Duration;
 
 use quorate_mysqld::{ApplierState, ApplierThreadSample};
+use quorate_types::ClusterView;
 use tokio::time::Instant;
 
 /// The interval at which the applier threads are sampled while nothing commits. Stalls are measured in samples, so time
 /// in which the machine was frozen does not count.
-const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// An applier that is idle for this long is stalled.
-pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The limit for lock waits if `read_only.max_lag_s` allows any lag.
+const UNLIMITED_LAG_LOCK_WAIT_MAX: Duration = Duration::from_secs(3600);
 /// The time between reporting a stall and the first repair, and between two repairs.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(3);
 /// Each restart of mysqld that did not help doubles the limits, up to this many times.
@@ -21,7 +24,7 @@ const DOUBLINGS_MAX: u32 = 6;
 
 /// The repairs, in the order in which they are tried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ApplierStallRecoveryStep {
+pub(crate) enum ApplierStallRecoveryStep {
     KillBlockers,
     RestartReplication,
     RestartServer,
@@ -29,7 +32,7 @@ pub(super) enum ApplierStallRecoveryStep {
 
 /// Tracks the progress of this node's replication applier, and decides when it is stalled.
 #[derive(Debug, Default)]
-pub(super) struct StallDetector {
+pub(crate) struct StallDetector {
     /// The number of accepted transactions that the server had executed at the last check.
     applied: u64,
     /// Present while transactions are outstanding and `applied` does not change.
@@ -53,18 +56,18 @@ struct ApplierStallState {
 
 impl StallDetector {
     /// Returns the wait state of the applier if it is stalled.
-    pub(super) fn stall(&self) -> Option<&str> {
+    pub(crate) fn stall(&self) -> Option<&str> {
         let (state, _) = self.pause.as_ref()?.stall.as_ref()?;
         Some(state)
     }
 
     /// Forgets the current pause, because the server is not replicating.
-    pub(super) fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         self.pause = None;
     }
 
     /// Records the server's progress. Returns whether the applier threads should be sampled now.
-    pub(super) fn on_progress(&mut self, applied: u64, outstanding: u64, now: Instant) -> bool {
+    pub(crate) fn on_progress(&mut self, applied: u64, outstanding: u64, now: Instant) -> bool {
         if applied > self.restarted_at_applied {
             self.restarts = 0;
         }
@@ -87,7 +90,7 @@ impl StallDetector {
     }
 
     /// Records a sample, and returns the repair that is due. A wait for a lock is a stall after `lock_wait_max`.
-    pub(super) fn on_sample(
+    pub(crate) fn on_sample(
         &mut self,
         activity: &ApplierThreadSample,
         lock_wait_max: Duration,
@@ -131,14 +134,27 @@ impl StallDetector {
     }
 
     /// Whether mysqld was restarted for a stall at the current transaction.
-    pub(super) fn has_restarted_server(&self) -> bool {
+    pub(crate) fn has_restarted_server(&self) -> bool {
         self.restarts > 0
     }
 
     /// Records that mysqld is restarted because of the current stall.
-    pub(super) fn on_server_restart(&mut self) {
+    pub(crate) fn on_server_restart(&mut self) {
         self.restarts += 1;
         self.restarted_at_applied = self.applied;
+    }
+}
+
+/// Returns how long readers may block the applier.
+///
+/// While a healthy primary serves, they may cause as much lag as the configuration allows for reads. That does not delay
+/// a failover, because a promotion kills them. Without such a primary this server may be needed at once.
+pub(crate) fn lock_wait_max(view: &ClusterView, max_lag: Duration) -> Duration {
+    let primary = view.primary.and_then(|id| view.nodes.get(&id));
+    match primary.is_some_and(|primary| primary.has_fit_server()) {
+        false => IDLE_TIMEOUT,
+        true if max_lag.is_zero() => UNLIMITED_LAG_LOCK_WAIT_MAX,
+        true => max_lag.max(IDLE_TIMEOUT),
     }
 }
 
