@@ -8,6 +8,7 @@ use std::time::Duration;
 use quorate_net::ClusterTls;
 use quorate_types::NodeId;
 use rustix::process::{Pid, kill_process};
+use tokio::time::Instant;
 
 pub use rustix::process::Signal;
 
@@ -40,6 +41,9 @@ const REPORT_LINE_CHARS: usize = 240;
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The maximum number of those checks.
 const EXIT_POLL_ATTEMPTS: usize = 500;
+/// The longest wait for `SIGSTOP` to take effect. A process that is blocked on a hung disk stops only later.
+const STOP_TIMEOUT: Duration = Duration::from_secs(1);
+const STOP_POLL_INTERVAL: Duration = Duration::from_micros(200);
 
 /// The ports of one node.
 #[derive(Clone, Copy, Debug)]
@@ -413,9 +417,20 @@ pub fn process_state(pid: u32) -> Option<char> {
 }
 
 fn signal_pid(pid: u32, signal: Signal) {
-    let pid = Pid::from_raw(pid.cast_signed()).expect("invalid PID");
+    let target = Pid::from_raw(pid.cast_signed()).expect("invalid PID");
     // Ignore errors: the process may already have exited, which is the goal of a kill anyway.
-    let _ = kill_process(pid, signal);
+    let _ = kill_process(target, signal);
+    if signal == Signal::STOP {
+        wait_until_stopped(pid);
+    }
+}
+
+/// Waits for `SIGSTOP` to take effect. All threads keep running until the scheduler runs the one that received it.
+pub(crate) fn wait_until_stopped(pid: u32) {
+    let start = Instant::now();
+    while !matches!(process_state(pid), None | Some('T' | 'Z')) && start.elapsed() < STOP_TIMEOUT {
+        std::thread::sleep(STOP_POLL_INTERVAL);
+    }
 }
 
 impl Drop for NodeProcess {

@@ -11,7 +11,7 @@ use quorate_types::NodeId;
 use rustix::process::{Pid, kill_process};
 
 use crate::layout::ClusterLayout;
-use crate::node_process::{find_metric, memory_kib};
+use crate::node_process::{find_metric, memory_kib, wait_until_stopped};
 use crate::{
     Cluster, Machines, NodeProcess, Signal, SqlClient, SqlError, TcpRelay, eventually, free_ports,
     generate_certs, http_get, run_quorate, start_relay,
@@ -227,6 +227,9 @@ impl ProxyProcess {
 
     pub fn signal(&self, signal: Signal) {
         kill_process(Pid::from_child(&self.child), signal).expect("signal the proxy");
+        if signal == Signal::STOP {
+            wait_until_stopped(self.pid());
+        }
     }
 
     /// Waits for a successful exit, which the caller has requested.
