@@ -29,6 +29,8 @@ impl Release {
     pub const V0_3_0: Self = Self::new("45675700", "0.3.0");
     /// Added `quorate.synced-gtids`, `quorate history`, `proxy.toml` and `members.txt`.
     pub const V0_4_0: Self = Self::new("874ebe05", "0.4.0");
+    /// Added `quorate install`, `quorate init --from` and `admit_without_migration`.
+    pub const V0_5_0: Self = Self::new("181fdc1b", "0.5.0");
 
     const fn new(commit: &'static str, version: &'static str) -> Self {
         Self { commit, version }
