@@ -1,6 +1,8 @@
 //! Tests the states in which the cluster needs an operator. The status must name a command, and
 //! that command must restore service.
 
+use std::time::Duration;
+
 use quorate_tests::{Cluster, ClusterOptions, assert_servers_equal};
 use quorate_types::NodeId;
 
@@ -14,6 +16,31 @@ async fn force_server(cluster: &Cluster, node: NodeId, extra: &[&str]) -> Result
     let id = node.to_string();
     let args = [&["recover", "--force-server", &id], extra].concat();
     cluster.run_command(node, &args).await
+}
+
+/// Waits until all `replicas` name the command. Meanwhile they are repaired, promoted and demoted, and
+/// must never report that they are healthy, because the others would then clone them.
+async fn wait_until_blocked(cluster: &Cluster, replicas: &[NodeId]) {
+    // Much shorter than the interval of a node's health checks.
+    const POLL_INTERVAL: Duration = Duration::from_millis(2);
+    let deadline = tokio::time::Instant::now() + TIMEOUT * 4;
+    loop {
+        let mut others = Vec::new();
+        for id in replicas {
+            let status = cluster.node(*id).status().await.expect("status");
+            let own = status.node(*id);
+            assert_eq!(own["healthy"], false, "{own}");
+            let message = own["message"].as_str().unwrap_or_default();
+            if own["role"] != "replica" || !message.contains(RECOVER_COMMAND) {
+                others.push(own.clone());
+            }
+        }
+        if others.is_empty() {
+            return;
+        }
+        assert!(tokio::time::Instant::now() < deadline, "{others:?}");
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -37,11 +64,7 @@ async fn lost_primary_with_an_unreplayable_transaction_costs_only_that_transacti
     let started = quorate_tests::eventually(TIMEOUT, async || replicas.iter().any(is_cloning));
     assert!(started.await, "no replica started a clone");
     cluster.kill_node(primary).await;
-    for id in &replicas {
-        cluster
-            .wait_for_role(*id, "replica", RECOVER_COMMAND, TIMEOUT)
-            .await;
-    }
+    wait_until_blocked(&cluster, &replicas).await;
 
     let chosen = replicas[0];
     let unconfirmed = force_server(&cluster, chosen, &[]).await;

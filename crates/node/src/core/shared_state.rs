@@ -67,6 +67,8 @@ pub(crate) struct ServerHealth {
     pub(crate) is_healthy: bool,
     /// The applier keeps failing on an accepted transaction.
     pub(crate) is_blocked: bool,
+    /// The applier has failed on a transaction that the server has not executed since.
+    pub(crate) has_failed_transaction: bool,
     pub(crate) message: String,
 }
 

@@ -91,7 +91,9 @@ impl LocalNodeStatusBuilder {
         let raft_dir_problem = context.raft.raft_dir_state().exclusion_reason();
         let healthy = match role {
             _ if is_abstaining || raft_dir_problem.is_some() => false,
-            Role::Primary | Role::Replica => health.is_healthy,
+            Role::Primary => health.is_healthy,
+            // The last check may date from a promotion or a repair, when it does not judge replication.
+            Role::Replica => health.is_healthy && !health.has_failed_transaction,
             Role::Witness => is_leader || context.participation.has_leader_contact(),
             _ => false,
         };

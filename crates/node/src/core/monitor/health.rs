@@ -155,6 +155,11 @@ impl HealthEvaluator {
         self.applier_stopped_at = None;
     }
 
+    /// Returns whether the applier has failed on a transaction that the server has not executed since.
+    pub(crate) fn has_failed_transaction(&self) -> bool {
+        self.failed.is_some()
+    }
+
     /// Evaluates one observation. Deterministic: the same observations at the same times give the
     /// same results.
     pub(crate) fn evaluate(
@@ -561,8 +566,15 @@ mod tests {
         );
         let retrying = replica(|observed| observed.replication.executed = up_to(1));
         assert!(!evaluator.evaluate(&retrying, now).is_healthy);
+        let repairing = HealthCheckSample {
+            is_replica: false,
+            ..retrying
+        };
+        evaluator.evaluate(&repairing, now);
+        assert!(evaluator.has_failed_transaction());
         let passed = replica(|observed| observed.replication.executed = up_to(2));
         assert!(evaluator.evaluate(&passed, now).is_healthy);
+        assert!(!evaluator.has_failed_transaction());
     }
 
     #[test]

@@ -98,6 +98,7 @@ impl<N: Net, H: Host> PeriodicCheck<N, H> for HealthMonitor<N, H> {
                     uuid: Some(identity.uuid),
                     is_healthy,
                     is_blocked: assessment.is_blocked,
+                    has_failed_transaction: self.evaluator.has_failed_transaction(),
                     message: assessment.message,
                 };
                 set_if_changed(&self.context.shared.health, health);
