@@ -30,7 +30,7 @@ impl Release {
     /// Added `quorate.synced-gtids`, `quorate history`, `proxy.toml` and `members.txt`.
     pub const V0_4_0: Self = Self::new("874ebe05", "0.4.0");
     /// Added `quorate install`, `quorate init --from` and `admit_without_migration`.
-    pub const V0_5_0: Self = Self::new("181fdc1b", "0.5.0");
+    pub const V0_5_0: Self = Self::new("376e20f0", "0.5.0");
 
     const fn new(commit: &'static str, version: &'static str) -> Self {
         Self { commit, version }
