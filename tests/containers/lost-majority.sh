@@ -1,7 +1,5 @@
 # shellcheck shell=bash disable=SC2034,SC2154
-# The assertions that both tests of recovery-in-containers.md share. Source workload.sh and manual.sh first.
-
-page=operations/recovery-in-containers.md
+# The assertions that the Compose and the chart test of a lost majority share. Source workload.sh and manual.sh first.
 
 check_collected_files() {
   grep --quiet "ready for connections" "$scratch/node.log" || fail "the node's log is incomplete"

@@ -1,6 +1,6 @@
 # Restores the newest backup into the first volume of a Helm release named "db" that is not installed yet.
 # Replace IMAGE, and adjust the names and the size. This file remains for existing runbooks: the chart's restore Job
-# (docs/operations/kubernetes.md) also uses the release's values.
+# (docs/getting-started/kubernetes.md) also uses the release's values.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:

@@ -1,4 +1,4 @@
-# Adds a standalone proxy to crates/quorate/containers/compose/compose.yaml. See docs/applications/proxy-in-containers.md.
+# Adds a standalone proxy to crates/quorate/containers/compose/compose.yaml. See docs/getting-started/compose.md.
 
 x-container: &container
   image: ${QUORATE_IMAGE:-quorate}

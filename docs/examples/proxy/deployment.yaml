@@ -1,4 +1,4 @@
-# An application with a standalone proxy as a native sidecar. See docs/applications/proxy-in-containers.md.
+# An application with a standalone proxy as a native sidecar. See docs/getting-started/kubernetes.md.
 apiVersion: apps/v1
 kind: Deployment
 metadata:

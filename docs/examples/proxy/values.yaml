@@ -1,4 +1,4 @@
-# Helm values that open the nodes' port for standalone proxies. See docs/applications/proxy-in-containers.md.
+# Helm values that open the nodes' port for standalone proxies. See docs/getting-started/kubernetes.md.
 # Helm replaces each of these three values completely, so add any entries that your release already has.
 
 # If the pods have IPv6 addresses, use "[::]:7019".

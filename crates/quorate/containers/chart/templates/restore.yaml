@@ -1,4 +1,4 @@
-{{- /* Restores the first volume of a release that is not installed. See docs/operations/kubernetes.md. */}}
+{{- /* Restores the first volume of a release that is not installed. See docs/getting-started/kubernetes.md. */}}
 {{- $restore := .Values.restore | default dict }}
 {{- if $restore.enabled }}
 {{- $dir := "/var/backups/quorate/clusters" }}
