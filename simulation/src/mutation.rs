@@ -340,6 +340,13 @@ pub const MUTATIONS: &[Mutation] = &[
         1,
     )
     .in_scenario("statement-is-retried-once"),
+    mutation(
+        "marked-is-promoted",
+        "a server that is known to differ from the primary is promoted",
+        InjectedBugKind::Rule(Rule::MarkedIsNotPromoted),
+        1,
+    )
+    .in_scenario("replicas-compute-a-wrong-value"),
 ];
 
 /// Returns the mutation with the given name, if there is one.

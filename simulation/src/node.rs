@@ -165,7 +165,8 @@ async fn start(world: &SharedSimulationState, node: NodeId) -> Result<Node, Erro
         .unwrap_or(config.timing);
     // Simulated connections have no source addresses.
     config.applications.host_restrictions = Some(quorate_config::HostRestrictions::Ignore);
-    std::fs::create_dir_all(&config.dir)?;
+    // A repair writes its request to keep the previous data into the real directory.
+    std::fs::create_dir_all(config.mysql_dir())?;
     let settings = quorate_mysqld::MysqldSettings::new(
         node.0 as u32,
         SERVER_PORT,

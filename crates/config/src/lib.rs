@@ -411,7 +411,7 @@ pub enum ErrantPolicy {
 
 /// The `[verify]` section: settings of the background consistency check, which compares tables
 /// between servers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct VerifyConfig {
     /// The minimum time between the starts of two passes over all tables, in seconds. 0 disables
@@ -426,11 +426,21 @@ pub struct VerifyConfig {
     pub duty_percent: u32,
     /// The limit up to which that percentage doubles with each day without a complete pass. Default: 8.
     pub max_duty_percent: u32,
-    /// Whether to clone a server that a majority of the servers disagrees with. Default: true.
+    /// Whether to clone a replica whose data differs from the primary's. Default: true.
     pub repair: bool,
     /// How long to keep the previous data directory of a repaired server, in days. Default: 7.
     #[serde(deserialize_with = "crate::units::days")]
     pub keep_data_days: u32,
+    /// The tables and definitions that no check compares, by their names in the status. Default: none.
+    pub unsafe_ignore: Vec<String>,
+}
+
+impl VerifyConfig {
+    /// Returns whether the checks skip the table or definition with this name.
+    #[must_use]
+    pub fn ignores(&self, name: &str) -> bool {
+        self.unsafe_ignore.iter().any(|ignored| ignored == name)
+    }
 }
 
 impl Default for VerifyConfig {
@@ -442,6 +452,7 @@ impl Default for VerifyConfig {
             max_duty_percent: 8,
             repair: true,
             keep_data_days: 7,
+            unsafe_ignore: Vec::new(),
         }
     }
 }

@@ -13,6 +13,7 @@ pub(crate) mod export;
 mod forward;
 pub(crate) mod grpc;
 pub(crate) mod installation;
+mod keep_data;
 pub(crate) mod member_changes;
 pub(crate) mod metrics;
 pub(crate) mod probe;

@@ -18,6 +18,7 @@ pub(crate) mod jobs;
 pub(crate) mod leader;
 pub(crate) mod leadership;
 pub(crate) mod log;
+pub(crate) mod mark_file;
 pub(crate) mod monitor;
 pub(crate) mod peers;
 pub(crate) mod runtimes;

@@ -5,7 +5,7 @@ pub(crate) mod connected_proxies;
 pub(crate) mod reported_state;
 pub(crate) mod unchecked_tables;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_types::{DiscardedTransactions, FollowStatus, NodeId, SchemaChangeProgress};
@@ -40,8 +40,6 @@ pub(crate) struct FeatureState {
     /// How this node's configuration differs from the primary's, or from that after a restart.
     pub(crate) configuration_differences: watch::Sender<Vec<String>>,
     pub(crate) discarded_transactions: watch::Sender<Vec<DiscardedTransactions>>,
-    /// The tables whose rows on this node's server differ from those on the primary.
-    pub(crate) mismatched_tables: watch::Sender<BTreeSet<String>>,
     /// The online schema change that this node runs as the primary.
     pub(crate) schema_change: watch::Sender<Option<SchemaChangeProgress>>,
     /// The state of `quorate follow`. `Some` only on a primary that does not accept client writes.

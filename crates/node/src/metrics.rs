@@ -47,7 +47,7 @@ impl ConsistencyMetrics {
         );
         registry.register(
             "quorate_consistency_repairs",
-            "Clones of outvoted servers that the consistency check started while this node was the primary",
+            "Clones of differing replicas that the consistency check started while this node was the primary",
             metrics.repairs.clone(),
         );
         metrics

@@ -3,7 +3,8 @@
 //!
 //! Equal GTID sets do not prove equal rows, so the servers compare checksums. There are three kinds
 //! of check: `quorate verify` on request, the continuous background check (`background`), and the
-//! check after DDL (`after_ddl`).
+//! check after DDL (`after_ddl`). The primary's data is the truth, because clients have seen it. A replica that differs
+//! is marked (`findings`, `verdict`), and cloned from the primary (`repair`).
 //!
 //! All servers read a table at the same position in the log, however busy it is: the replicas pause their feeds at
 //! the position of the primary's snapshot (`position`). With a replica of an older release, the primary locks the table
@@ -20,9 +21,12 @@
 
 mod after_ddl;
 mod background;
+mod definitions;
 mod error;
+mod findings;
 mod full_table;
 pub(crate) mod late_values;
+mod obstacle;
 mod pending_checks;
 mod position;
 mod progress;
@@ -30,34 +34,32 @@ mod range_check;
 mod repair;
 mod replica;
 mod results;
+mod retained_data;
 mod snapshot;
 mod table_compare;
 mod throttle;
-mod vote;
+mod verdict;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_mysqld::{AdminSession, BaseTable};
 use quorate_proxy::RoleWatch;
 use quorate_types::{Epoch, NodeId, Role};
-use quorate_wire::v1::{
-    ChecksumTableReply, ChecksumTableRequest, VerdictRequest, VerifyReply, VerifyRequest,
-};
+use quorate_wire::v1::{ChecksumTableReply, ChecksumTableRequest, VerifyReply, VerifyRequest};
 use tokio::sync::{Mutex, Semaphore, mpsc};
 use tokio::time::{Instant, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use self::error::{NotPrimaryError, ServeChecksumError, ServerQueryError};
+use self::findings::{ComparisonStart, Findings};
 use self::progress::VerifyReplySender;
-use self::results::{TableComparison, TableComparisonResult, update_differing};
+use self::results::{TableComparison, TableComparisonResult};
 use self::snapshot::ChecksumSessionFactory;
 use crate::core::context::NodeContext;
 use crate::core::server::ServerHandle;
-use crate::core::shared_state::warnings::WarningKind;
-use crate::feature_state::FeatureState;
+use crate::core::shared_state::data_marks::MarkKind;
 use crate::rpc::unavailable;
 use crate::tasks::BackgroundTasks;
 
@@ -75,11 +77,12 @@ const TABLE_ATTEMPTS: u32 = 3;
 /// tables are not read repeatedly.
 const RETRYABLE_DURATION_MAX: Duration = Duration::from_secs(10);
 const TABLE_RETRY_DELAY: Duration = Duration::from_millis(500);
+const ROLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const REPLY_QUEUE_CAPACITY: usize = 16;
 /// The maximum number of concurrent snapshots that other nodes may hold on this node's mysqld: one
-/// for the background check, one for another comparison, and one of each kind that is still being
+/// for the background check, one for its marks, one for another comparison, and one of each kind that is still being
 /// released.
-const REMOTE_SNAPSHOTS_MAX: usize = 4;
+const REMOTE_SNAPSHOTS_MAX: usize = 6;
 
 pub(crate) type VerifyResult = Result<VerifyReply, Status>;
 pub(crate) type ChecksumResult = Result<ChecksumTableReply, Status>;
@@ -91,6 +94,7 @@ pub(crate) struct ConsistencyChecker {
     server: ChecksumSessionFactory,
     locks: Arc<ConsistencyCheckLocks>,
     snapshot_slots: Arc<Semaphore>,
+    findings: Arc<parking_lot::Mutex<Findings>>,
 }
 
 /// Locks that serialize requested comparisons and those after DDL. The background check takes neither.
@@ -147,24 +151,6 @@ impl ConsistencyChecker {
         stream_replies(|replies| async move { checker.serve_at_position(requests, &replies).await })
     }
 
-    /// Handles the primary's comparison result for a table of this node, and starts a clone if the
-    /// primary requests one.
-    pub(crate) fn on_comparison_result(&self, verdict: VerdictRequest) {
-        let (table, difference) = (verdict.table, verdict.wrong);
-        if verdict.must_clone {
-            let reason = format!("{table} differs from the primary's: {difference}");
-            repair::replace_own_data(&self.context, reason);
-        }
-        if !difference.is_empty() {
-            tracing::error!(
-                table,
-                difference = %difference,
-                "on this server, a table differs from the primary's"
-            );
-        }
-        self.set_table_differs(&table, !difference.is_empty());
-    }
-
     pub(crate) fn start(
         context: &Arc<NodeContext>,
         server: Arc<dyn ServerHandle>,
@@ -179,6 +165,7 @@ impl ConsistencyChecker {
             },
             locks: Arc::default(),
             snapshot_slots: Arc::new(Semaphore::new(REMOTE_SNAPSHOTS_MAX)),
+            findings: Arc::default(),
         };
         if checker.server.may_have_orphans() {
             tasks.spawn(checker.server.clone().kill_orphans());
@@ -186,8 +173,8 @@ impl ConsistencyChecker {
         // Load this before mysqld starts replicating, which may add pending checks.
         let saved = pending_checks::load(context);
         tasks.spawn(checker.clone().compare_after_ddl(saved));
-        tasks.spawn(results::clear_obsolete_mismatches(context.clone()));
-        tasks.spawn(repair::expire_retained_datadir(context.clone()));
+        tasks.spawn(checker.clone().repair_marked_replicas());
+        tasks.spawn(retained_data::expire(context.clone()));
         if !context.config.verify.every.is_zero() {
             tasks.spawn(checker.clone().check_in_background());
             tasks.spawn(background::report_pass_age(context.clone()));
@@ -200,17 +187,6 @@ impl ConsistencyChecker {
         self.context.config.verify.table_max
     }
 
-    fn set_table_differs(&self, table: &str, differs: bool) {
-        let differing = &FeatureState::of(&self.context).mismatched_tables;
-        differing.send_if_modified(|differing| update_differing(differing, table, differs));
-        if differing.borrow().is_empty() {
-            self.context
-                .shared
-                .warnings
-                .set(WarningKind::RepairBlocked, None);
-        }
-    }
-
     fn primary(&self) -> Option<NodeId> {
         self.context.cluster_view().primary
     }
@@ -219,6 +195,36 @@ impl ConsistencyChecker {
     fn serving_epoch(&self) -> Result<Epoch, NotPrimaryError> {
         let serving = *self.context.serving.serving_epoch().borrow();
         serving.ok_or(NotPrimaryError)
+    }
+
+    /// Runs `work` whenever this node is the serving primary. The end of the epoch cancels it at once.
+    async fn while_primary<F: Future<Output = ()>>(&self, work: impl Fn() -> F) {
+        let mut serving = self.context.serving.serving_epoch();
+        loop {
+            self.context.clock.sleep_aligned(ROLE_POLL_INTERVAL).await;
+            let Ok(epoch) = self.serving_epoch() else {
+                continue;
+            };
+            tokio::select! {
+                biased;
+                _ = serving.wait_for(|serves| *serves != Some(epoch)) => {}
+                () = work() => {}
+            }
+        }
+    }
+
+    fn begin_comparison(&self) -> Result<ComparisonStart, NotPrimaryError> {
+        Ok(ComparisonStart {
+            epoch: self.serving_epoch()?,
+            at: Instant::now(),
+        })
+    }
+
+    /// Removes the tables that `verify.unsafe_ignore` exempts.
+    fn without_ignored(&self, mut tables: Vec<BaseTable>) -> Vec<BaseTable> {
+        let config = &self.context.config.verify;
+        tables.retain(|table| !config.ignores(&table.name.to_string()));
+        tables
     }
 
     async fn forward_to_primary(
@@ -249,14 +255,13 @@ impl ConsistencyChecker {
         self.serving_epoch().map_err(unavailable)?;
         let mut session = self.session().await.map_err(unavailable)?;
         let tables = with_listing_timeout(session.base_tables()).await;
-        let tables = tables.map_err(unavailable)?;
+        let tables = self.without_ignored(tables.map_err(unavailable)?);
         // The sizes serve only to report progress, so the check also runs without them.
         let sizes = with_timeout(session.table_sizes()).await;
         let mut replies = VerifyReplySender::new(replies, sizes.unwrap_or_default());
         drop(session);
-        self.clear_dropped_tables(&tables).await;
         let (replicas, skipped) = self.select_replicas();
-        self.report(skipped, Some(&replies)).await;
+        replies.send_all(skipped).await;
         let mut pending: Vec<PendingTable> = tables
             .into_iter()
             .map(|table| (table, replicas.clone()))
@@ -264,11 +269,10 @@ impl ConsistencyChecker {
         for attempts_left in (0..TABLE_ATTEMPTS).rev() {
             let mut retries = Vec::new();
             for (table, nodes) in pending {
-                self.serving_epoch().map_err(unavailable)?;
                 let guard = self.locks.table.lock().await;
-                let started = Instant::now();
+                let start = self.begin_comparison().map_err(unavailable)?;
                 let mut outcomes = self.compare_table(&table, &nodes).await;
-                let elapsed = started.elapsed();
+                let elapsed = start.at.elapsed();
                 drop(guard);
                 replies.mark_done(&table.name);
                 if attempts_left > 0
@@ -281,7 +285,8 @@ impl ConsistencyChecker {
                         retries.push((table, nodes));
                     }
                 }
-                self.report(outcomes, Some(&replies)).await;
+                self.publish(start, &outcomes).await;
+                replies.send_all(outcomes).await;
             }
             if retries.is_empty() {
                 break;
@@ -289,6 +294,10 @@ impl ConsistencyChecker {
             pending = retries;
             tokio::time::sleep(TABLE_RETRY_DELAY).await;
         }
+        let mut definitions = self.compare_definitions(&replicas).await;
+        // The totals count tables.
+        definitions.retain(|outcome| outcome.result != TableComparisonResult::Equal);
+        replies.send_all(definitions).await;
         Ok(())
     }
 
@@ -308,6 +317,7 @@ impl ConsistencyChecker {
                 Role::Replica if node.healthy => replicas.push(*id),
                 role => skipped.push(TableComparison {
                     node: *id,
+                    kind: MarkKind::Rows,
                     table: String::new(),
                     result: TableComparisonResult::NotCompared(match role {
                         Role::Replica => format!("the replica is not healthy: {}", node.message),
@@ -319,81 +329,6 @@ impl ConsistencyChecker {
             }
         }
         (replicas, skipped)
-    }
-
-    /// Logs the results, and sends them to the affected replicas and to the requester, if there is
-    /// one.
-    async fn report(
-        &self,
-        outcomes: Vec<TableComparison>,
-        replies: Option<&VerifyReplySender<'_>>,
-    ) {
-        let mut equal: BTreeMap<String, bool> = BTreeMap::new();
-        for outcome in outcomes {
-            let all = equal.entry(outcome.table.clone()).or_insert(true);
-            *all &= outcome.result == TableComparisonResult::Equal;
-            self.publish_result(&outcome).await;
-            if let Some(replies) = replies {
-                replies.send(outcome).await;
-            }
-        }
-        for (table, equal) in equal {
-            // This node may have been marked as differing from the previous primary.
-            if equal {
-                self.set_table_differs(&table, false);
-            }
-        }
-    }
-
-    async fn publish_result(&self, outcome: &TableComparison) {
-        let (node, table) = (outcome.node, &outcome.table);
-        let difference = match &outcome.result {
-            TableComparisonResult::Equal => "",
-            TableComparisonResult::Differs(difference) => {
-                tracing::error!(
-                    %node,
-                    %table,
-                    difference = %difference,
-                    "a replica's table differs from the primary's"
-                );
-                difference
-            }
-            TableComparisonResult::NotCompared(_) => return,
-        };
-        self.send_result(node, table, difference, false).await;
-    }
-
-    /// Sends a comparison result to a replica, ignoring failures. An empty `difference` means that the
-    /// table matches.
-    async fn send_result(&self, node: NodeId, table: &str, difference: &str, must_clone: bool) {
-        let request = VerdictRequest {
-            table: table.to_owned(),
-            wrong: difference.to_owned(),
-            must_clone,
-        };
-        if let Some(mut client) = self.context.clients.admin(node) {
-            let _ = timeout(OPERATION_TIMEOUT, client.tell_verdict(request)).await;
-        }
-    }
-
-    /// Clears the mismatch marks of tables that were dropped, because no later comparison would
-    /// clear them.
-    async fn clear_dropped_tables(&self, tables: &[BaseTable]) {
-        let existing: BTreeSet<_> = tables.iter().map(|table| table.name.to_string()).collect();
-        let view = self.context.cluster_view();
-        for (id, node) in &view.nodes {
-            for table in node
-                .differs
-                .iter()
-                .filter(|table| !existing.contains(*table))
-            {
-                if *id == self.context.node() {
-                    self.set_table_differs(table, false);
-                } else {
-                    self.send_result(*id, table, "", false).await;
-                }
-            }
-        }
     }
 }
 

@@ -1,10 +1,11 @@
 //! `quorate recover`: last-resort disaster recovery.
 //!
 //! It either forces a new cluster from one surviving node (protocol 3.8), or chooses the server
-//! whose data is kept when all servers would need a clone (protocol 4.10). Nothing is changed
+//! whose data is kept when all servers would need a clone (protocol 4.10) or when they differ (4.11). Nothing is changed
 //! without a confirmation flag.
 
 mod force_server;
+mod keep_data;
 mod report;
 
 use std::path::{Path, PathBuf};
@@ -54,9 +55,13 @@ first: this is the last chance to read the data that will be discarded.";
 /// chosen server skips every transaction that it cannot apply, and the others are cloned from it.
 /// The changes of skipped transactions are lost. Without --yes, it only shows the state of each
 /// server.
+///
+/// Use --keep-data when servers differ and the status asks you to choose. The chosen server becomes
+/// the primary, and those that differ from it are cloned. Without --yes, it only shows the
+/// differences.
 #[derive(Debug, clap::Args)]
-#[command(group = clap::ArgGroup::new("how").required(true).args(["force_new_cluster", "accept_errant", "force_server"]))]
-#[command(group = clap::ArgGroup::new("choose").args(["accept_errant", "force_server"]))]
+#[command(group = clap::ArgGroup::new("how").required(true).args(["force_new_cluster", "accept_errant", "force_server", "keep_data"]))]
+#[command(group = clap::ArgGroup::new("choose").args(["accept_errant", "force_server", "keep_data"]))]
 #[command(mut_arg("addr", |addr| addr.required(false)))]
 pub(crate) struct RecoverArgs {
     /// Create a new cluster with this node as its only member.
@@ -71,9 +76,12 @@ pub(crate) struct RecoverArgs {
     /// Keep this node's server, and skip the transactions that it cannot apply.
     #[arg(long, value_name = "ID", requires = "addr", conflicts_with = "config")]
     pub(crate) force_server: Option<u64>,
+    /// Make this node's server the primary, and clone the servers whose data differs from it.
+    #[arg(long, value_name = "ID", requires = "addr", conflicts_with = "config")]
+    pub(crate) keep_data: Option<u64>,
     #[command(flatten)]
     pub(crate) at: Option<NodeAddressArgs>,
-    /// Confirm --accept-errant or --force-server. The data of all other servers is replaced.
+    /// Confirm --accept-errant, --force-server or --keep-data. The data of other servers is replaced.
     #[arg(long, requires = "choose")]
     pub(crate) yes: bool,
     /// Proceed even if a node is unreachable or still being repaired. Its server is replaced by a
@@ -89,6 +97,9 @@ pub(crate) struct RecoverArgs {
 }
 
 pub(crate) async fn run(args: &RecoverArgs) -> anyhow::Result<()> {
+    if let (Some(at), Some(node)) = (&args.at, args.keep_data) {
+        return keep_data::run(at, node, args.yes, args.output).await;
+    }
     match (
         &args.config,
         &args.at,
@@ -105,7 +116,7 @@ pub(crate) async fn run(args: &RecoverArgs) -> anyhow::Result<()> {
             accept_errant(at, node, args, DisasterRecoveryReport::ForceServer).await
         }
         _ => bail!(
-            "pass --force-new-cluster with --config, or --accept-errant or --force-server with --addr"
+            "pass --force-new-cluster with --config, or --accept-errant, --force-server or --keep-data with --addr"
         ),
     }
 }

@@ -83,8 +83,7 @@ pub struct FailoverCandidate {
     /// The number of accepted transactions that the peer's mysqld has not executed yet, or
     /// `u64::MAX` if the peer cannot commit.
     pub lag: u64,
-    /// Whether the peer's mysqld has, or may have, rows that differ from the primary's, so that it
-    /// would have to be cloned.
+    /// Whether a pending consistency check may find that the peer's rows differ from the primary's.
     pub has_mismatch: bool,
     /// The release series of the peer's mysqld. Defaults to this node's series if it is unknown.
     pub series: ReleaseSeries,
@@ -199,9 +198,10 @@ pub enum CloneRequiredReason {
     /// The server's data is correct, but the transactions that it is missing were purged from this
     /// node's Raft log.
     MissingPurged,
-    /// The server cannot apply an accepted transaction, or its rows differ from those of the others. It is still
-    /// better than no server.
+    /// The server cannot apply an accepted transaction. It is still better than no server.
     Suspect,
+    /// The server replicates, but its data differs from the primary's.
+    Marked,
     /// The server can catch up from the log, but old statements might give other results than on the primary.
     Outdated,
     /// The server has a change that is not in the log and that crash recovery cannot roll back.
@@ -214,7 +214,7 @@ impl CloneRequiredReason {
     /// Returns whether the server goes back into service if there is no donor to clone from.
     #[must_use]
     pub fn is_usable_without_donor(self) -> bool {
-        matches!(self, Self::Suspect | Self::Outdated)
+        matches!(self, Self::Suspect | Self::Marked | Self::Outdated)
     }
 }
 
@@ -277,9 +277,10 @@ pub enum RoleInput {
     Peers(Vec<FailoverCandidate>),
     /// The release series of this node's mysqld.
     Series(ReleaseSeries),
-    /// Whether a consistency check indicates that this node's mysqld has rows that differ from the
-    /// primary's.
+    /// Whether a pending consistency check may find that this node's rows differ from the primary's.
     DataMismatch(bool),
+    /// Whether this node's data is known to differ from the primary's, so that it must not be promoted.
+    Marked(bool),
     /// Whether something, such as a full disk, would block this node's commits.
     CannotCommit(bool),
     /// Whether the best other candidate would finish applying its backlog clearly sooner than this

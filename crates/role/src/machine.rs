@@ -38,8 +38,10 @@ pub struct ReplicationRoleStateMachine {
     pub(crate) peers: Vec<FailoverCandidate>,
     /// The release series of this node's mysqld, once it is known.
     pub(crate) series: Option<ReleaseSeries>,
-    /// Whether the server's rows differ from those of the last primary.
+    /// Whether the server's rows may differ from those of the last primary.
     pub(crate) has_mismatch: bool,
+    /// Whether they are known to differ.
+    pub(crate) is_marked: bool,
     /// Since when something, such as a full disk, would block this node's commits.
     pub(crate) blocked_since: Option<Tick>,
     pub(crate) lags_behind_peer: bool,
@@ -88,6 +90,7 @@ impl ReplicationRoleStateMachine {
             peers: Vec::new(),
             series: None,
             has_mismatch: false,
+            is_marked: false,
             blocked_since: None,
             lags_behind_peer: false,
             replica_healthy: false,

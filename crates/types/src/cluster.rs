@@ -355,7 +355,7 @@ pub struct NodeView {
     /// Saved copies of the transactions that repairs discarded from the node's binlog, oldest
     /// first.
     pub kept_cuts: Vec<DiscardedTransactions>,
-    /// Tables in which a consistency check found a mismatch with the primary.
+    /// The tables and definitions in which a consistency check found a mismatch with the primary.
     pub differs: Vec<String>,
     /// A JSON notice for the primary that this server computed DDL results only after the other
     /// servers had been checked. While it is not empty, it is unknown whether the server's rows
@@ -415,6 +415,20 @@ impl NodeView {
     #[must_use]
     pub fn has_fit_server(&self) -> bool {
         self.healthy && matches!(self.role, Role::Replica | Role::Primary)
+    }
+
+    /// Returns whether the node's data is known to differ from the primary's. Such a server serves no reads, is not
+    /// promoted, and is no clone donor.
+    #[must_use]
+    pub fn is_marked(&self) -> bool {
+        // The rows of a primary are the cluster's rows.
+        !self.differs.is_empty() && !matches!(self.role, Role::Primary | Role::Promoting)
+    }
+
+    /// Returns whether the node's mysqld is a healthy primary, or a healthy replica that is not marked.
+    #[must_use]
+    pub fn has_trusted_server(&self) -> bool {
+        self.has_fit_server() && !self.is_marked()
     }
 
     /// Returns whether the node's data is known to differ from the primary's, or may differ and has

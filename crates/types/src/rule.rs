@@ -88,6 +88,8 @@ pub enum Rule {
     OnlyFirstStatementsAreRetried,
     /// A statement is sent to at most two servers.
     StatementsAreRetriedOnce,
+    /// A server whose data is known to differ from the primary's is not promoted.
+    MarkedIsNotPromoted,
 }
 
 impl Rule {

@@ -34,6 +34,7 @@ pub enum TakeoverObstacle {
     /// A voter's healthy server is of an older release series.
     NewerSeries,
     CannotCommit,
+    /// The replica is marked: its data is known to differ from the primary's.
     RowsDiffer,
     /// The rows may differ after DDL, and have not been compared yet.
     RowsUnchecked,
@@ -55,9 +56,7 @@ pub enum TakeoverPurpose {
     Switchover,
     /// A switchover that the primary starts itself, although it could continue.
     Handover,
-    /// Killing a server that does not respond, but may recover.
-    KillStalled,
-    /// Giving up a server or a leader whose fault may never clear.
+    /// Giving up a server that does not respond, or a leader whose fault may never clear.
     Emergency,
     /// Taking another replica out of service for a clone.
     Standby,
@@ -69,24 +68,18 @@ impl TakeoverPurpose {
     fn tolerates(self, obstacle: TakeoverObstacle) -> bool {
         use TakeoverObstacle::*;
         match self {
+            _ if obstacle == RowsDiffer => false,
             Self::Failover => !matches!(obstacle, Unusable | Stopping | IsPrimary | BeingPromoted),
             Self::Prediction => !matches!(obstacle, Unusable | Stopping | Learner | IsPrimary),
             Self::Switchover => matches!(obstacle, RowsUnchecked | Stale | Behind | SlowDisk),
             Self::Handover => false,
-            Self::KillStalled => matches!(
+            Self::Emergency => matches!(
                 obstacle,
                 IsPrimary | BeingPromoted | NewerSeries | RowsUnchecked
             ),
-            Self::Emergency => obstacle == RowsDiffer || Self::KillStalled.tolerates(obstacle),
-            Self::Standby => matches!(
-                obstacle,
-                NewerSeries | RowsDiffer | RowsUnchecked | Behind | SlowDisk
-            ),
+            Self::Standby => matches!(obstacle, NewerSeries | RowsUnchecked | Behind | SlowDisk),
             // The count of votes covers learners and nodes that stop.
-            Self::FaultTolerance => !matches!(
-                obstacle,
-                Unusable | CannotCommit | RowsDiffer | RowsUnchecked
-            ),
+            Self::FaultTolerance => !matches!(obstacle, Unusable | CannotCommit | RowsUnchecked),
         }
     }
 }
@@ -130,8 +123,7 @@ impl NodeView {
             (BeingPromoted, self.role == Role::Promoting),
             (NewerSeries, is_newer),
             (CannotCommit, !self.service.commit_problem.is_empty()),
-            // The rows of a primary are the cluster's rows.
-            (RowsDiffer, is_replica && !self.differs.is_empty()),
+            (RowsDiffer, self.is_marked()),
             (RowsUnchecked, is_replica && !self.computed_late.is_empty()),
             (Stale, self.is_stale),
             (
@@ -218,7 +210,7 @@ impl ClusterView {
         let mut voters = self
             .nodes
             .iter()
-            .filter(|(_, other)| other.has_fit_server() && !other.learner);
+            .filter(|(_, other)| other.has_trusted_server() && !other.learner);
         let older =
             voters.find(|(_, other)| other.release_series().is_some_and(|other| other < series));
         older.map(|(id, _)| *id)
@@ -266,28 +258,27 @@ mod tests {
             Prediction,
             Switchover,
             Handover,
-            KillStalled,
             Emergency,
             Standby,
             FaultTolerance,
         ];
         // An `x` marks each purpose for which the node can take over.
         let cases: [(&str, Change); 15] = [
-            ("xxxxxxxx", |node| node.lag_ms = 200),
-            ("........", |node| node.healthy = false),
-            ("........", |node| node.role = Role::Witness),
-            (".......x", |node| node.is_stopping = true),
-            ("x......x", |node| node.learner = true),
-            ("....xx.x", |node| node.role = Role::Primary),
-            (".x..xx.x", |node| node.role = Role::Promoting),
-            ("xx..xxxx", |node| node.server_version = "9.7.4".into()),
-            ("xx......", |node| node.service.commit_problem.push('!')),
-            ("xx...xx.", |node| node.differs.push("app.t".into())),
-            ("xxx.xxx.", |node| node.computed_late.push('!')),
-            ("xxx....x", |node| node.is_stale = true),
-            ("xxx...xx", |node| node.lag_ms = 5000),
-            ("xxx...xx", |node| node.busy_ms = 5000),
-            ("xxx...xx", |node| node.service.disk_wait_ms = 900),
+            ("xxxxxxx", |node| node.lag_ms = 200),
+            (".......", |node| node.healthy = false),
+            (".......", |node| node.role = Role::Witness),
+            ("......x", |node| node.is_stopping = true),
+            ("x.....x", |node| node.learner = true),
+            ("....x.x", |node| node.role = Role::Primary),
+            (".x..x.x", |node| node.role = Role::Promoting),
+            ("xx..xxx", |node| node.server_version = "9.7.4".into()),
+            ("xx.....", |node| node.service.commit_problem.push('!')),
+            (".......", |node| node.differs.push("app.t".into())),
+            ("xxx.xx.", |node| node.computed_late.push('!')),
+            ("xxx...x", |node| node.is_stale = true),
+            ("xxx..xx", |node| node.lag_ms = 5000),
+            ("xxx..xx", |node| node.busy_ms = 5000),
+            ("xxx..xx", |node| node.service.disk_wait_ms = 900),
         ];
         for (row, (expected, change)) in cases.into_iter().enumerate() {
             let view = cluster(change);

@@ -150,6 +150,7 @@ impl From<&NodeStatusReport> for v1::NodeStatusReply {
             // The node adds these, because their types are not known in this crate.
             settings_history: None,
             pending_checks: None,
+            data_marks: None,
             late_values: None,
             initial_members: Vec::new(),
             has_orphaned_data: false,

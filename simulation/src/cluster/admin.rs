@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_node::AdminConnection;
 use quorate_types::{NodeId, Standing};
 use quorate_wire::v1::change_member_request::Change;
-use quorate_wire::v1::{AddMember, ChangeMemberRequest, SwitchoverRequest};
+use quorate_wire::v1::{AddMember, ChangeMemberRequest, SwitchoverRequest, VerifyRequest};
 
 use super::Cluster;
 use crate::network::{MachineNet, address};
@@ -60,6 +60,23 @@ impl Cluster {
                 Err(status) => status.message().to_owned(),
             }
         });
+    }
+
+    /// Sends node `through` a request to compare all tables, without waiting for the result.
+    pub(crate) fn verify(&mut self, through: NodeId) {
+        self.send_admin_request(
+            through,
+            format!("n{through}: verify"),
+            |_, mut client| async move {
+                let mut results = Vec::new();
+                if let Ok(mut replies) = client.verify(VerifyRequest {}).await {
+                    while let Ok(Some(reply)) = replies.get_mut().message().await {
+                        results.push(reply.wrong);
+                    }
+                }
+                results.join("; ")
+            },
+        );
     }
 
     fn change_members(&mut self, through: NodeId, description: String, change: Change) {

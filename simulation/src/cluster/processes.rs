@@ -5,7 +5,7 @@ use quorate_storage::MemoryDisk;
 use quorate_types::{Gtid, GtidSet, NodeId};
 
 use super::Cluster;
-use crate::mysqld::{Change, IRREVERSIBLE, UNREPLAYABLE};
+use crate::mysqld::{Change, IRREVERSIBLE, MISCOMPUTED, UNREPLAYABLE};
 use crate::network::sidecar_host;
 
 /// Key of the register that `alter_table` changes. No workload client writes this key.
@@ -133,6 +133,15 @@ impl Cluster {
     /// Starts a statement on a node's server that crash recovery cannot roll back.
     pub fn run_irreversible_statement(&mut self, node: NodeId) {
         self.alter(node, "a statement that cannot be rolled back", IRREVERSIBLE);
+    }
+
+    /// Starts a statement on a node's server for which every applier computes the same wrong value.
+    pub(crate) fn run_miscomputed_statement(&mut self, node: NodeId) {
+        self.alter(
+            node,
+            "a statement that appliers compute wrongly",
+            MISCOMPUTED,
+        );
     }
 
     fn alter(&mut self, node: NodeId, statement: &str, key: u64) {

@@ -20,6 +20,8 @@ pub enum Change {
 pub(crate) const UNREPLAYABLE: u64 = (1 << 40) + 1;
 /// Key of a [`Change::Alter`] whose effect remains when crash recovery rolls it back, like `DISCARD TABLESPACE`.
 pub(crate) const IRREVERSIBLE: u64 = (1 << 40) + 2;
+/// Key of a [`Change::Alter`] for which every applier computes the same wrong value.
+pub(crate) const MISCOMPUTED: u64 = (1 << 40) + 3;
 
 /// A prepared but uncommitted transaction. After a crash, recovery commits it or rolls it back.
 #[derive(Clone, Debug)]

@@ -20,7 +20,7 @@ mod statement;
 
 pub(crate) use binlog::captured_transaction;
 pub use engine::{Change, Engine};
-pub(crate) use engine::{IRREVERSIBLE, UNREPLAYABLE};
+pub(crate) use engine::{IRREVERSIBLE, MISCOMPUTED, UNREPLAYABLE};
 pub use host::SimulatedHost;
 pub use machine::process::Process;
 pub use machine::{

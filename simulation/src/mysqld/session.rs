@@ -85,6 +85,7 @@ pub(crate) async fn serve(process: Arc<Process>, io: BoxIo, is_socket: bool) {
         open_transaction: None,
         tracks_gtids: false,
         committed: None,
+        snapshot: None,
     };
     process.volatile(|state| {
         if let Some(entry) = state.sessions.get_mut(&id) {

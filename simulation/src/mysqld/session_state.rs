@@ -30,6 +30,8 @@ pub(crate) struct SimulatedSession {
     pub(crate) tracks_gtids: bool,
     /// The GTID that the last statement committed, if any.
     pub(crate) committed: Option<Gtid>,
+    /// The value of the table `app.computed` in the session's consistent snapshot.
+    pub(crate) snapshot: Option<u64>,
 }
 
 impl SimulatedSession {

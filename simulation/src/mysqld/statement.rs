@@ -2,6 +2,7 @@
 //! sidecar, capture, replicas and the workload send.
 
 mod clone;
+mod comparison;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,6 +67,9 @@ pub(crate) async fn run(
     sql: &str,
 ) -> StatementResponse {
     let sql = sql.trim().trim_end_matches(';');
+    if let Some(response) = comparison::run(process, session, sql) {
+        return response;
+    }
     let keyword = sql.split_whitespace().next().unwrap_or_default();
     match keyword.to_ascii_uppercase().as_str() {
         "SELECT" => select(process, session.id, sql).await,
@@ -520,7 +524,6 @@ async fn replication(process: &Arc<Process>, sql: &str) -> StatementResponse {
             // Wait for the applier to finish its current transaction.
             drop(process.binlog_lock.lock().await);
         }
-        "START TRANSACTION WITH CONSISTENT SNAPSHOT" => {}
         "RESET REPLICA ALL" | "RESET REPLICA ALL FOR CHANNEL ''" => {
             process.volatile(|state| state.replica.source = None)
         }

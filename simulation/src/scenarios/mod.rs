@@ -18,6 +18,7 @@ mod proposals;
 mod servers;
 mod sessions;
 mod switchovers;
+mod wrong_values;
 
 use std::time::Duration;
 
@@ -405,6 +406,11 @@ pub const SCENARIOS: &[Scenario] = &[
         "unreplayable-transactions",
         "writes resume after any failure around a transaction that no applier can replay",
         liveness::unreplayable_transactions,
+    ),
+    Scenario::new(
+        "replicas-compute-a-wrong-value",
+        "replicas that agree on a wrong value are not promoted, and are cloned from the primary",
+        wrong_values::replicas_compute_a_wrong_value,
     ),
     Scenario::new(
         "irreversible-statements",

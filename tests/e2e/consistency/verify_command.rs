@@ -1,4 +1,4 @@
-//! `quorate verify` finds a row that was changed on one replica.
+//! `quorate verify` finds a row that was changed on one replica, and an operator has it repaired.
 
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 async fn changed_replica_is_marked_and_refused_as_a_switchover_target() {
     let options = ClusterOptions {
         nodes: 2,
+        config: "[verify]\nrepair = false\n".to_owned(),
         ..ClusterOptions::default()
     };
     let cluster = Cluster::start("verify", BINARY, options).await;
@@ -55,5 +56,19 @@ async fn changed_replica_is_marked_and_refused_as_a_switchover_target() {
             .contains("app.t")
     );
     assert_eq!(cluster.primary().await, Some(primary));
+
+    let keep = ["recover", "--keep-data", &primary.to_string(), "--yes"];
+    cluster
+        .run_command(replica, &keep)
+        .await
+        .expect("choose the primary's data");
+    assert_servers_equal(&cluster.sockets(), TIMEOUT * 2).await;
+    assert!(
+        cluster
+            .node(replica)
+            .dir
+            .join("mysql.diverged/app/t.ibd")
+            .exists()
+    );
     cluster.stop();
 }

@@ -125,7 +125,7 @@ pub const STATEMENT_FORMAT_TRANSACTION: &str = "a transaction needs statement fo
 pub const DIFFERS: &str = " differs";
 pub const REPLICA_TABLE_DIFFERS: &str = "a replica's table differs from the";
 pub const OWN_TABLE_DIFFERS: &str = "a table differs from the primary's";
-pub const DDL_RESULT_DIFFERS: &str = "a statement produced different data on a replica";
+pub const CLONING_DIFFERING_REPLICA: &str = "cloning a replica whose data differs";
 pub const REPAIR_NEEDS_SPACE: &str = "the repair is waiting for free disk space";
 pub const CHECK_ALL_TABLES: &str = "log entries were purged before they were scanned for DDL";
 

@@ -1,11 +1,8 @@
-//! Tests the background consistency check. It repairs a server whose data differs from that of the
-//! majority, and only reports other mismatches.
+//! Tests the background consistency check, which has a replica cloned if its data differs from the primary's.
 
 use std::time::Duration;
 
-use quorate_tests::{
-    Cluster, RowWriter, SqlClient, assert_servers_equal, change_without_logging, eventually,
-};
+use quorate_tests::{Cluster, RowWriter, assert_servers_equal, change_without_logging, eventually};
 use quorate_types::NodeId;
 use tokio::time::Instant;
 
@@ -33,7 +30,7 @@ async fn start_with_tables(name: &str) -> (Cluster, NodeId) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn outvoted_replica_is_cloned_under_writes() {
+async fn differing_replica_is_cloned_under_writes() {
     let (cluster, primary) = start_with_tables("check-replica").await;
     let [replica, other] = cluster.others(primary)[..] else {
         panic!("expected two replicas");
@@ -59,101 +56,48 @@ async fn outvoted_replica_is_cloned_under_writes() {
     cluster.stop();
 }
 
+/// MySQL logs the rows of the failed statement, so both replicas make the same mistake.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn outvoted_primary_is_demoted_and_cloned() {
-    let (cluster, primary) = start_with_tables("check-primary").await;
-    // Retry, because the node quickly kills sessions that have disabled binary logging.
-    let changed = eventually(TIMEOUT, async || {
-        let mut root = cluster.node(primary).root().await;
-        root.run("SET sql_log_bin = 0").await.is_ok()
-            && root
-                .run("UPDATE app.large SET v = 1 WHERE id = 1")
-                .await
-                .is_ok()
-    });
-    assert!(changed.await);
-    wait_for_repair(&cluster, primary).await;
+async fn replicas_that_agree_against_the_primary_are_cloned_in_turn() {
+    let (cluster, primary) = start_with_tables("check-both-replicas").await;
+    let mut root = cluster.node(primary).root().await;
+    root.run_all(&[
+        "USE app",
+        "CREATE FUNCTION f(x INT) RETURNS INT DETERMINISTIC \
+         BEGIN CREATE TEMPORARY TABLE IF NOT EXISTS scratch (a INT); RETURN x; END",
+        "BEGIN",
+    ])
+    .await;
+    let failed = root
+        .run("INSERT INTO large VALUES (-1, f(1)), (1, f(1))")
+        .await;
+    failed.expect_err("the second row is a duplicate");
+    root.run_all(&["INSERT INTO large VALUES (-2, 0)", "COMMIT"])
+        .await;
+    let writer = RowWriter::start_throttled(cluster.read_write_ports(), 2);
+    for replica in cluster.others(primary) {
+        wait_for_repair(&cluster, replica).await;
+    }
+    writer.finish().await;
     assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
-    assert_ne!(cluster.wait_for_primary(TIMEOUT).await, primary);
-    let mut client = cluster.connect(primary).await;
-    assert_eq!(
-        client
-            .value("SELECT SUM(v) FROM large")
-            .await
-            .expect("read the sum"),
-        "0"
-    );
-    assert!(
-        cluster
-            .others(primary)
-            .iter()
-            .all(|node| !was_cloned(&cluster, *node))
-    );
-    cluster.stop();
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_different_results_are_only_reported() {
-    let (cluster, primary) = start_with_tables("check-no-majority").await;
-    let replicas = cluster.others(primary);
-    tokio::join!(
-        change_without_logging(cluster.node(replicas[0]), "UPDATE app.keyless SET v = 1"),
-        change_without_logging(cluster.node(replicas[1]), "UPDATE app.keyless SET v = 2"),
-    );
-    for node in &replicas {
-        wait_for_metric(&cluster, *node, DIFFERING_METRIC, 1.0).await;
-    }
-    wait_for_complete_pass(&cluster, primary).await;
     assert_eq!(cluster.primary().await, Some(primary));
-    for (node, sum) in replicas.iter().zip(["2", "4"]) {
-        let mut server = SqlClient::connect_root(&cluster.node(*node).socket())
-            .await
-            .expect("connect");
-        assert_eq!(
-            server
-                .value("SELECT SUM(v) FROM app.keyless")
-                .await
-                .expect("read the sum"),
-            sum
-        );
-    }
-    tokio::join!(
-        change_without_logging(cluster.node(replicas[0]), "UPDATE app.keyless SET v = 0"),
-        change_without_logging(cluster.node(replicas[1]), "UPDATE app.keyless SET v = 0"),
-    );
-    for node in &replicas {
-        wait_for_metric(&cluster, *node, DIFFERING_METRIC, 0.0).await;
-    }
-    cluster.stop();
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn replicas_do_not_outvote_the_primary_in_computed_rows() {
-    let (cluster, primary) = start_with_tables("check-computed").await;
-    let tables = [
-        "CREATE TABLE computed (id INT PRIMARY KEY, v INT, w INT AS (v + 1) STORED)",
-        "CREATE TABLE parent (id INT, UNIQUE (id))",
-        "CREATE TABLE child (id INT PRIMARY KEY, v INT, p INT, FOREIGN KEY (p) REFERENCES parent (id) ON UPDATE CASCADE)",
-        "INSERT INTO computed (id, v) VALUES (1, 0)",
-        "INSERT INTO child (id, v) VALUES (1, 0)",
-        // MySQL logs this `ENUM` label as a question mark, so both replicas differ from the primary
-        // without any tampering.
-        "CREATE TABLE labels (id INT PRIMARY KEY, e ENUM('ok', '👍')) SELECT 1 id, '👍' e",
-    ];
-    cluster.connect(primary).await.run_all(&tables).await;
-    wait_for_complete_pass(&cluster, primary).await;
-    let replicas = cluster.others(primary);
-    let update = "UPDATE app.keyless a, app.computed b, app.child c SET a.v = 1, b.v = 1, c.v = 1";
-    tokio::join!(
-        change_without_logging(cluster.node(replicas[0]), update),
-        change_without_logging(cluster.node(replicas[1]), update),
-    );
-    for node in &replicas {
-        wait_for_metric(&cluster, *node, DIFFERING_METRIC, 4.0).await;
-    }
-    wait_for_complete_pass(&cluster, primary).await;
-    assert_eq!(cluster.primary().await, Some(primary));
+    let rows = root.rows("SELECT id FROM large WHERE id < 0").await;
+    assert_eq!(rows.expect("read the rows"), [["-2"]]);
     assert!(!was_cloned(&cluster, primary));
+    cluster.stop();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn former_primary_is_repaired_once_it_has_been_found_equal() {
+    let (cluster, former) = start_with_tables("check-former-primary").await;
+    let switched = cluster.run_command(former, &["switchover"]).await;
+    switched.expect("switch over");
+    // The pass in progress may have begun before the switchover.
+    for _ in 0..2 {
+        wait_for_complete_pass(&cluster, former).await;
+    }
+    change_without_logging(cluster.node(former), "UPDATE app.keyless SET v = 1").await;
+    wait_for_repair(&cluster, former).await;
     cluster.stop();
 }
 

@@ -99,8 +99,6 @@ async fn connection_id_default_has_the_clients_value_everywhere() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn differing_replica_is_cloned_once_its_disk_has_room() {
-    /// The number of clones after which the primary gives up on a replica.
-    const CLONES_MAX: usize = 3;
     let (cluster, primary) = start("ddl-no-room", 3, CHECK_DISABLED).await;
     let id = cluster.others(primary)[0];
     let replica = cluster.node(id);
@@ -121,17 +119,12 @@ async fn differing_replica_is_cloned_once_its_disk_has_room() {
     let alter = ["ALTER TABLE t ADD w INT DEFAULT (id + 1)"];
     cluster.connect(primary).await.run_all(&alter).await;
 
-    let keeps_asking = eventually(TIMEOUT, async || {
-        let log = std::fs::read_to_string(cluster.node(primary).log()).unwrap_or_default();
-        log.matches(messages::DDL_RESULT_DIFFERS).count() > CLONES_MAX
-    });
-    assert!(keeps_asking.await, "the primary stopped requesting a clone");
-    assert!(!was_cloned(&cluster, id));
     let reports_space = async || {
         let status = replica.http_get("/api/status").await;
         status.map(|status| status.contains(messages::REPAIR_NEEDS_SPACE))
     };
     assert!(eventually(TIMEOUT, async || reports_space().await == Some(true)).await);
+    assert!(!was_cloned(&cluster, id));
 
     std::fs::remove_file(&ballast).expect("remove the file");
     assert!(eventually(TIMEOUT, async || was_cloned(&cluster, id)).await);

@@ -13,7 +13,7 @@ const EXPECTED_WARNINGS: &[&str] = &[
     "sql_log_bin=0",
     messages::REPLICA_TABLE_DIFFERS,
     messages::OWN_TABLE_DIFFERS,
-    messages::DDL_RESULT_DIFFERS,
+    messages::CLONING_DIFFERING_REPLICA,
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use crate::BINARY;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-const CHECK_DISABLED: &str = "[verify]\nevery_s = 0\n";
+const CHECK_DISABLED: &str = "[verify]\nevery_s = 0\nrepair = false\n";
 const ALERT_ONLY: &str = "[verify]\nevery_s = 2\nduty_percent = 50\nrepair = false\n";
 /// The number of rows in `app.slow`, a table that takes much longer to read than to write. All rows
 /// have the same 60 kB value, which is stored only once, in the table definition.
@@ -189,7 +189,7 @@ async fn check_mismatch_reports(cluster: &Cluster, node: NodeId, other: NodeId) 
     change_without_logging(cluster.node(node), changed).await;
     change_without_logging(cluster.node(other), "DROP TABLE app.`odd 'name`").await;
     // The command works on any node, not only on the primary.
-    let (equal, text) = verify_until(cluster, other, |summary| summary.different == 2).await;
+    let (equal, text) = verify_until(cluster, other, |summary| summary.different == 3).await;
     println!("{text}");
     assert!(!equal);
     let two_rows = format!("{}2 rows", messages::VERIFY_ROWS_FOUND);
@@ -206,7 +206,7 @@ async fn check_mismatch_reports(cluster: &Cluster, node: NodeId, other: NodeId) 
         ]
     ));
     wait_for_mismatches(cluster, node, &["app.quiet"]).await;
-    wait_for_mismatches(cluster, other, &["app.odd 'name"]).await;
+    wait_for_mismatches(cluster, other, &["app.odd 'name", "table app.odd 'name"]).await;
 
     let undo = "UPDATE app.quiet SET w = 'two' WHERE id = 2";
     change_without_logging(cluster.node(node), undo).await;

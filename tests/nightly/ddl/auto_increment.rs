@@ -18,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const EXPECTED_WARNINGS: &[&str] = &[
     messages::REPLICA_TABLE_DIFFERS,
     messages::OWN_TABLE_DIFFERS,
-    messages::DDL_RESULT_DIFFERS,
+    messages::CLONING_DIFFERING_REPLICA,
     messages::RAFT_DIR_REPLACED,
     messages::PEER_REJECTED,
     // Logged by the node that lost its disk.
@@ -208,7 +208,7 @@ async fn check_wiped_replica(cluster: &mut Cluster) {
 fn count_ddl_clones(cluster: &Cluster) -> usize {
     let logs = [1, 2, 3].map(NodeId).map(|id| {
         let log = std::fs::read_to_string(cluster.node(id).log()).unwrap_or_default();
-        log.matches(messages::DDL_RESULT_DIFFERS).count()
+        log.matches(messages::CLONING_DIFFERING_REPLICA).count()
     });
     logs.iter().sum()
 }

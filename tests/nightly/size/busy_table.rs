@@ -76,7 +76,7 @@ async fn every_comparison_is_exact_and_no_writer_stalls() {
 async fn table_that_exceeds_the_time_limit_is_compared_in_ranges() {
     const ROWS: u64 = 60_000;
     let options = ClusterOptions {
-        config: "[verify]\nevery_s = 0\ntable_max_s = 1\n".to_owned(),
+        config: "[verify]\nevery_s = 0\ntable_max_s = 1\nrepair = false\n".to_owned(),
         ..ClusterOptions::default()
     };
     let cluster = Cluster::start("slow-table", BINARY, options).await;

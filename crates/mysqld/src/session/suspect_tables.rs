@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::session::admin::{AdminSession, AdminSessionError, SYSTEM_SCHEMAS, comma_list, quote};
 use crate::session::verify::{BaseTable, TableName};
 
-/// Criteria for the tables whose content may differ between servers after DDL. Tables are selected
+/// Criteria for the tables whose content may differ between servers after DDL. DDL selects tables
 /// by creation time or schema and not by name, because they may have been renamed. Times are Unix
 /// seconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,6 +22,12 @@ pub struct PossiblyDivergedTables {
     pub definitions_since_s: Option<u32>,
     /// Selects all tables in these schemas. An empty name stands for every schema.
     pub schemas: BTreeSet<String>,
+    /// Selects these tables, each as `schema.table`.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub tables: BTreeSet<String>,
+    /// Selects the server's definitions, such as those of its views and accounts.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub catalog: bool,
 }
 
 impl PossiblyDivergedTables {
@@ -30,12 +36,24 @@ impl PossiblyDivergedTables {
         *self == Self::default()
     }
 
+    /// Selects every table and definition.
+    #[must_use]
+    pub fn everything() -> Self {
+        Self {
+            schemas: [String::new()].into(),
+            catalog: true,
+            ..Self::default()
+        }
+    }
+
     /// Widens these criteria to also select the tables of `other`.
     pub fn merge(&mut self, other: &Self) {
         let earliest = |one: Option<u32>, other: Option<u32>| one.into_iter().chain(other).min();
         self.rows_since_s = earliest(self.rows_since_s, other.rows_since_s);
         self.definitions_since_s = earliest(self.definitions_since_s, other.definitions_since_s);
         self.schemas.extend(other.schemas.iter().cloned());
+        self.tables.extend(other.tables.iter().cloned());
+        self.catalog |= other.catalog;
     }
 
     fn condition(&self) -> String {
@@ -57,6 +75,12 @@ impl PossiblyDivergedTables {
         } else if !self.schemas.is_empty() {
             let names = comma_list(self.schemas.iter().map(|name| quote(name)));
             conditions.push(format!("t.TABLE_SCHEMA IN ({names})"));
+        }
+        if !self.tables.is_empty() {
+            let names = comma_list(self.tables.iter().map(|name| quote(name)));
+            conditions.push(format!(
+                "CONCAT(t.TABLE_SCHEMA, '.', t.TABLE_NAME) IN ({names})"
+            ));
         }
         match conditions.is_empty() {
             true => "FALSE".to_owned(),

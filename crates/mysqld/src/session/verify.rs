@@ -1,7 +1,7 @@
 //! The SQL of consistency checks: table locks, snapshots and checksums with which servers compare a
 //! table at the same position in the log (protocol 4.11).
 
-mod computed_rows;
+mod definitions;
 mod key_range;
 
 use std::collections::BTreeMap;
@@ -11,6 +11,7 @@ use quorate_mysql_wire::Row;
 use quorate_types::{GtidSet, SchemaChangeSpec};
 use serde::{Deserialize, Serialize};
 
+pub use self::definitions::Definitions;
 pub use self::key_range::KeyRange;
 use crate::session::accounts::CONTROL_USER;
 use crate::session::admin::{

@@ -25,7 +25,8 @@ pub(super) fn read_only_problem(context: &NodeContext) -> Option<String> {
     let has_leader_contact = context.participation.has_leader_contact();
     let serves_reads = |(id, node): &(&NodeId, &NodeView)| {
         let lags = node.is_stale || node.lag_transactions > config.max_lag_transactions;
-        let is_fit = node.role == Role::Replica && node.healthy && !node.is_stopping && !lags;
+        let is_fit =
+            node.role == Role::Replica && node.has_trusted_server() && !node.is_stopping && !lags;
         (is_fit && has_leader_contact)
             || (**id == context.node() && context.serving.may_serve_reads())
     };

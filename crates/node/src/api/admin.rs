@@ -12,10 +12,10 @@ use quorate_wire::v1::{
     ChangeMemberRequest, CheckReply, CheckRequest, ChecksumTableRequest, CloneReply, CloneRequest,
     CopyInstallationRequest, ExportRequest, FollowReply, FollowRequest, ForceServerReply,
     ForceServerRequest, HistoryReply, HistoryRequest, HoldReply, HoldRequest, JoinReply,
-    JoinRequest, JudgeServerReply, JudgeServerRequest, LeaderHint, MembersReply, MembersRequest,
-    NodeStatusReply, NodeStatusRequest, OrderedBy, RestartReply, RestartRequest, SettingsReply,
-    SettingsRequest, StatusReply, StatusRequest, SwitchoverReply, SwitchoverRequest, TemplateReply,
-    TemplateRequest, VerdictReply, VerdictRequest, VerifyRequest,
+    JoinRequest, JudgeServerReply, JudgeServerRequest, KeepDataReply, KeepDataRequest, LeaderHint,
+    MembersReply, MembersRequest, NodeStatusReply, NodeStatusRequest, OrderedBy, RestartReply,
+    RestartRequest, SettingsReply, SettingsRequest, StatusReply, StatusRequest, SwitchoverReply,
+    SwitchoverRequest, TemplateReply, TemplateRequest, VerdictReply, VerdictRequest, VerifyRequest,
 };
 use tokio::time::{Instant, sleep};
 use tokio_stream::wrappers::ReceiverStream;
@@ -29,7 +29,7 @@ use crate::api::export::{BinlogExporter, ExportStreamItem};
 use crate::api::installation::{self, InstallationStream};
 use crate::api::server_check::check_server;
 use crate::api::template;
-use crate::api::{restart, settings};
+use crate::api::{keep_data, restart, settings};
 use crate::core::context::NodeContext;
 use crate::core::leader::accept_errant::{ErrantGtidRecoveryError, ErrantGtidRecoveryHandler};
 use crate::core::leader::clone_permits::{
@@ -367,10 +367,21 @@ impl Admin for AdminService {
     }
 
     async fn tell_verdict(&self, request: Request<VerdictRequest>) -> RpcResult<VerdictReply> {
-        self.handlers
-            .tables
-            .on_comparison_result(require_node_caller(request)?);
+        let verdict = require_node_caller(request)?;
+        self.handlers.tables.on_verdict(verdict).await?;
         Ok(Response::new(VerdictReply {}))
+    }
+
+    async fn keep_data(&self, request: Request<KeepDataRequest>) -> RpcResult<KeepDataReply> {
+        let request = authorize_admin_request(request, |request| &mut request.by)?;
+        if !request.is_from_leader
+            && let Some(mut leader) = self.remote_leader().map_err(unavailable)?
+        {
+            return leader.keep_data(request).await.map_err(forwarding_error);
+        }
+        Box::pin(keep_data::handle(&self.context, request))
+            .await
+            .map(Response::new)
     }
 
     async fn check(&self, _: Request<CheckRequest>) -> RpcResult<CheckReply> {

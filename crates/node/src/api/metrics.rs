@@ -354,20 +354,23 @@ mod tests {
 
     #[test]
     fn metrics_match_status() {
-        let own = NodeView {
+        let successor = NodeView {
             role: Role::Replica,
             healthy: true,
             lag_transactions: 7,
             lag_ms: 1500,
             busy_ms: 57_500,
             busy_table: r#"app.a"b"#.to_owned(),
-            differs: vec!["app.t".to_owned()],
             ..NodeView::default()
+        };
+        let own = NodeView {
+            differs: vec!["app.t".to_owned()],
+            ..successor.clone()
         };
         let view = ClusterView {
             term: Term(4),
             leader: Some(NodeId(3)),
-            nodes: [(NodeId(2), own)].into(),
+            nodes: [(NodeId(1), successor), (NodeId(2), own)].into(),
             safety: Some(FaultTolerance {
                 survives: 1,
                 survives_at_best: 2,

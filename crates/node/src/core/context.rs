@@ -131,8 +131,18 @@ impl NodeContext {
         read_latest: impl FnOnce(&NodeStatusChannels) -> T,
     ) {
         let _write_guard = quorate_mysqld::wait_for_disk(|| self.shared.state_file_lock.lock());
-        let json = serde_json::to_vec_pretty(&read_latest(&self.shared))
-            .expect("the state is serializable as JSON");
+        // The status reports a failure, and the next change writes the file again.
+        let _ = self.write_state_file(file, description, &read_latest(&self.shared));
+    }
+
+    /// Replaces `file` in the node's directory with `value` as JSON, and reports a failure in the status.
+    pub(super) fn write_state_file<T: Serialize>(
+        &self,
+        file: &'static str,
+        description: &str,
+        value: &T,
+    ) -> std::io::Result<()> {
+        let json = serde_json::to_vec_pretty(value).expect("the state is serializable as JSON");
         let written = replace_file(&self.config.dir, file, &format!("{file}.new"), &json);
         let text = written
             .as_ref()
@@ -141,9 +151,15 @@ impl NodeContext {
         self.shared
             .warnings
             .set_about(WarningKind::StateNotSaved, file, text);
-        if let Err(error) = written {
+        written.inspect_err(|error| {
             tracing::warn!(%error, file, content = description, "failed to write state file");
-        }
+        })
+    }
+
+    /// Returns the marks of this node's server as the other nodes see them.
+    pub(crate) fn reported_marks(&self) -> quorate_wire::v1::DataMarks {
+        let epoch = self.applied_state().epoch;
+        self.shared.data_marks.get().report(epoch)
     }
 
     /// Publishes that this primary has taken over the scheduled events, or else the `error`.

@@ -109,10 +109,10 @@ pub(crate) struct RoleRequests(mpsc::Sender<RoleInput>);
 
 impl RoleRequests {
     /// Asks for a clone of a server whose rows differ. Also dropped if the queue is full, so the caller must repeat it.
-    pub(crate) fn clone_suspect_server(&self, reason: String) {
+    pub(crate) fn clone_marked_server(&self, reason: String) {
         let _ = self
             .0
-            .try_send(RoleInput::NeedsClone(CloneRequiredReason::Suspect, reason));
+            .try_send(RoleInput::NeedsClone(CloneRequiredReason::Marked, reason));
     }
 
     pub(crate) async fn restart_in_new_time_zone(&self) {

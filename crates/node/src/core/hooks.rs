@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate_mysqld::{AdminSession, AdminSessionError};
+use quorate_mysqld::{AdminSession, AdminSessionError, RetainDatadirError};
 use quorate_types::{Command, Epoch, LogIndex, LogReadError, NodeId};
 
 /// The hooks of the jobs.
@@ -49,6 +49,9 @@ pub(crate) trait DivergenceTracker: Send + Sync {
         next: LogIndex,
     ) -> Result<NondeterministicReplayRisks, LogReadError>;
 
+    /// Called before each attempt to clone the server, for any reason. An error ends the attempt.
+    async fn before_clone(&self) -> Result<(), RetainDatadirError>;
+
     /// Called after a clone of `donor` has replaced the server's data.
-    fn on_cloned(&self, donor: NodeId);
+    async fn on_cloned(&self, donor: NodeId);
 }

@@ -47,6 +47,7 @@ use self::variables::ServerVariables;
 use self::writability::{Writability, WriteState};
 use crate::core::context::NodeContext;
 use crate::core::hooks::BeforeWrites;
+use crate::core::mark_file;
 
 /// The timeout for a request that returns almost immediately unless something is wrong.
 pub(crate) const SERVER_RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -88,6 +89,7 @@ impl<N: Net, H: Host> ManagedServer<N, H> {
         feed_endpoint: &Endpoint,
         before_writes: Box<dyn BeforeWrites>,
     ) -> Arc<Self> {
+        mark_file::load(context, &host);
         let connector = ServerConnector::new(&context.config, &context.secrets);
         let variables = ServerVariables::default();
         let probe = LoginProbe::new(net.clone(), connector.clone(), context.secrets.feed.clone());

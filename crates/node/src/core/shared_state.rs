@@ -7,6 +7,7 @@
 pub(crate) mod account_changes;
 pub(crate) mod applier_barrier;
 pub(crate) mod data_disk;
+pub(crate) mod data_marks;
 pub(crate) mod feed_pause;
 pub(crate) mod pending_checks;
 pub(crate) mod proxy_holds;
@@ -27,6 +28,7 @@ use tokio::sync::watch;
 
 use self::applier_barrier::PendingApplierSettingsChange;
 use self::data_disk::DataDiskState;
+use self::data_marks::DataMarkStore;
 use self::feed_pause::FeedPauses;
 use self::pending_checks::PendingConsistencyChecks;
 use self::proxy_holds::ProxyHolds;
@@ -114,6 +116,8 @@ pub(crate) struct NodeStatusChannels {
     pub(crate) feed_pauses: FeedPauses,
     /// The tables that may differ between servers and still need a consistency check. Several components write this.
     pub(crate) pending_checks: watch::Sender<PendingConsistencyChecks>,
+    /// The known differences between this node's server and the primary.
+    pub(crate) data_marks: DataMarkStore,
     /// Serializes writes to the files that persist some of these values.
     pub(crate) state_file_lock: Mutex<()>,
     /// The pending applier barrier: the settings that the applier needs before the feed continues.
@@ -160,6 +164,7 @@ impl NodeStatusChannels {
             stalled_shutdown: watch::Sender::default(),
             feed_pauses: FeedPauses::default(),
             pending_checks: watch::Sender::default(),
+            data_marks: DataMarkStore::default(),
             state_file_lock: Mutex::default(),
             applier_barrier: watch::Sender::default(),
             settings: watch::Sender::default(),

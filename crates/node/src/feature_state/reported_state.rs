@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use quorate_mysqld::{SettingsHistory, SharedSettings};
 use quorate_types::{Gtid, NodeId};
-use quorate_wire::v1::{ExecuteWithRequest, NodeStatusReply};
+use quorate_wire::v1::{DataMarks, ExecuteWithRequest, NodeStatusReply};
 
 pub(crate) use self::legacy::encode_late_values;
 use crate::core::shared_state::pending_checks::{
@@ -23,17 +23,19 @@ pub(crate) type PeerStates = BTreeMap<NodeId, Arc<ReportedState>>;
 
 /// The state in one node's status report. A value is `None` if the node has none, or runs a version
 /// that does not track it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct ReportedState {
     pub(crate) history: Option<Arc<SettingsHistory>>,
     pub(crate) checks: Option<ConsistencyChecksSnapshot>,
     pub(crate) late: Option<TablesToVerifyAfterCatchUp>,
+    pub(crate) marks: Option<DataMarks>,
 }
 
 impl ReportedState {
     /// Adds the state to a reply that already describes the node.
     pub(crate) fn write_to(self, reply: &mut NodeStatusReply) {
         reply.late_values = self.late.map(protobuf::encode_late_values);
+        reply.data_marks = self.marks;
         // Nodes ignore an empty settings map. One with only the legacy entries would make an older
         // node discard its settings.
         let Some(node) = reply.node.as_mut().filter(|node| !node.settings.is_empty()) else {
@@ -55,6 +57,7 @@ impl ReportedState {
             history: history.or_else(|| legacy.history.parse()).map(Arc::new),
             checks: checks.or_else(|| legacy.checks.parse()),
             late: late.or_else(|| legacy.late.parse()),
+            marks: reply.data_marks.take(),
         }
     }
 }

@@ -67,7 +67,7 @@ fn build_view(context: &NodeContext, view: &ClusterView) -> ProxyView {
                 .map(|(host, _)| format!("{host}:{port}"))
                 .unwrap_or_default(),
             role: Role::from(node.role).into(),
-            is_fit: node.healthy && !node.is_stale,
+            is_fit: node.healthy && !node.is_stale && !node.is_marked(),
             is_stopping: node.is_stopping,
             is_full: !node.service.admits_clients(),
             lag_transactions: node.lag_transactions,

@@ -16,10 +16,10 @@ use quorate_wire::v1::{
     ChangeMemberRequest, CheckReply, CheckRequest, ChecksumTableRequest, CloneReply, CloneRequest,
     CopyInstallationRequest, ExportRequest, FollowReply, FollowRequest, ForceServerReply,
     ForceServerRequest, HistoryReply, HistoryRequest, HoldReply, HoldRequest, JoinReply,
-    JoinRequest, JudgeServerReply, JudgeServerRequest, MembersReply, MembersRequest,
-    NodeStatusReply, NodeStatusRequest, RestartReply, RestartRequest, SettingsReply,
-    SettingsRequest, StatusReply, StatusRequest, SwitchoverReply, SwitchoverRequest, TemplateReply,
-    TemplateRequest, VerdictReply, VerdictRequest, VerifyRequest,
+    JoinRequest, JudgeServerReply, JudgeServerRequest, KeepDataReply, KeepDataRequest,
+    MembersReply, MembersRequest, NodeStatusReply, NodeStatusRequest, RestartReply, RestartRequest,
+    SettingsReply, SettingsRequest, StatusReply, StatusRequest, SwitchoverReply, SwitchoverRequest,
+    TemplateReply, TemplateRequest, VerdictReply, VerdictRequest, VerifyRequest,
 };
 use quorate_wire::{NodeStatusReport, RaftRole};
 use tokio::sync::oneshot;
@@ -228,6 +228,10 @@ impl Admin for UnjoinedNodeService {
     }
 
     async fn clone_server(&self, _: Request<CloneRequest>) -> RpcResult<CloneReply> {
+        Err(self.not_in_cluster())
+    }
+
+    async fn keep_data(&self, _: Request<KeepDataRequest>) -> RpcResult<KeepDataReply> {
         Err(self.not_in_cluster())
     }
 

@@ -4,13 +4,7 @@
 //! For example, `ALTER TABLE … ADD id INT AUTO_INCREMENT` on a table without a key numbers the rows
 //! in whatever order a server stores them. Later changes by id would then affect different rows on
 //! different servers. The same risk applies to writes with `binlog_format=STATEMENT` and to
-//! full-text indexes. Such tables are called suspects, and a replica on which one differs is
-//! cloned.
-//!
-//! The servers do not vote here: clients have seen the primary's values, and later transactions
-//! refer to them. The other rules for repairs apply. The old data is kept, the last failover
-//! candidate is never cloned, and no replica is cloned while the background check has outvoted the
-//! primary.
+//! full-text indexes. Such tables are called suspects, and are compared at once.
 //!
 //! The primary records such statements before they can be accepted. A new primary scans the Raft
 //! log for them, starting where its predecessor stopped. The affected tables are found by asking
@@ -20,29 +14,22 @@ mod schedule;
 
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use quorate_mysqld::{BaseTable, PossiblyDivergedTables};
-use quorate_proxy::ClusterWatch;
-use quorate_types::{Epoch, NodeId, Role, error_chain};
-use tokio::time::{Instant, timeout};
+use quorate_types::{Epoch, NodeId, error_chain};
+use tokio::sync::Mutex;
+use tokio::time::Instant;
 
 use self::schedule::{
-    CLONES_MAX, POLL_INTERVAL, PostDdlCheckState, ReplicaComparisonSummary, Step, TableMismatch,
-    available_replicas,
+    POLL_INTERVAL, PostDdlCheckState, ReplicaComparisonSummary, available_replicas,
 };
 use super::error::PostDdlConsistencyCheckError;
 use super::pending_checks::{CHECKS_FILE, scan_log_for_ddl, sync_from_primary};
-use super::results::TableComparisonResult;
+use super::results::TableComparison;
 use super::{ConsistencyChecker, TABLE_ATTEMPTS, TABLE_RETRY_DELAY, with_timeout};
 use crate::core::shared_state::pending_checks::ConsistencyChecksSnapshot;
 use crate::feature_state::FeatureState;
 
-/// The poll interval while a replica is known to differ.
-const FAST_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How long to wait for a replica to leave the replica role after it was asked to clone.
-const CLONE_START_TIMEOUT: Duration = Duration::from_secs(5);
-/// Once a comparison has run this long and found a mismatch, it skips the remaining tables so that
-/// the clone can start.
-const EARLY_CLONE_AFTER: Duration = Duration::from_secs(10);
 /// The minimum interval between writes of the state file when only positions have changed, such as
 /// the log index from which a restarted node resumes its scan.
 const SAVE_INTERVAL: Duration = Duration::from_secs(60);
@@ -54,13 +41,7 @@ impl ConsistencyChecker {
         let mut saved_at = Instant::now();
         let mut state = PostDdlCheckState::default();
         loop {
-            // Poll faster while a replica is known to differ, so that it does not appear healthy in
-            // the meantime.
-            let interval = match state.has_mismatches() {
-                true => FAST_POLL_INTERVAL,
-                false => POLL_INTERVAL,
-            };
-            self.context.clock.sleep_aligned(interval).await;
+            self.context.clock.sleep_aligned(POLL_INTERVAL).await;
             match self.serving_epoch() {
                 Ok(epoch) => {
                     if let Err(error) = self.run_ddl_check_step(epoch, &mut state).await {
@@ -70,10 +51,7 @@ impl ConsistencyChecker {
                 Err(_) => sync_from_primary(&self.context),
             }
             let current = self.context.shared.pending_checks.borrow().snapshot();
-            let must_save_now = current.open != saved.open
-                || current.late != saved.late
-                || current.checkpoint.mismatch != saved.checkpoint.mismatch
-                || current.checkpoint.actions_ms != saved.checkpoint.actions_ms;
+            let must_save_now = current.open != saved.open || current.late != saved.late;
             if must_save_now || current != saved && saved_at.elapsed() > SAVE_INTERVAL {
                 CHECKS_FILE.save_in_background(&self.context);
                 (saved, saved_at) = (current, Instant::now());
@@ -81,8 +59,7 @@ impl ConsistencyChecker {
         }
     }
 
-    /// Runs one iteration on the primary: collects new suspects, then either clones a differing
-    /// replica or runs a comparison.
+    /// Runs one iteration on the primary: collects new suspects, and runs a comparison if one is due.
     async fn run_ddl_check_step(
         &self,
         epoch: Epoch,
@@ -104,75 +81,23 @@ impl ConsistencyChecker {
             pending.set_scanned_to(applied);
             state.collect_suspects(pending, &view, own, &peers);
         });
-        let priority = pending.borrow().priority_node;
-        match state.next_step(&view, priority) {
-            Step::Wait => {}
-            Step::Clone(node, mismatch) => self.request_replica_clone(node, mismatch, state).await,
-            Step::Compare(nodes) => {
-                let (started, suspects) = (Instant::now(), state.suspects_of(&nodes));
-                let summary = self.compare_suspects(&suspects, &nodes).await?;
-                let duration = started.elapsed();
-                pending.send_modify(|pending| state.record_comparison(pending, summary, duration));
-                if state.has_mismatches() {
-                    // Let the nodes learn which replicas differ, so that none of those is chosen as
-                    // a clone donor.
-                    tokio::time::sleep(POLL_INTERVAL * 2).await;
-                }
-            }
+        let nodes = state.replicas_to_compare(&view);
+        if !nodes.is_empty() {
+            let (started, suspects) = (Instant::now(), state.suspects_of(&nodes));
+            let lock = Some(&self.locks.table);
+            let summary = self.compare_suspects(&suspects, &nodes, lock).await?;
+            let duration = started.elapsed();
+            pending.send_modify(|pending| state.record_comparison(pending, summary, duration));
         }
         Ok(())
     }
 
-    /// Asks a differing replica to clone, unless repairs are not allowed now or it has reached
-    /// [`CLONES_MAX`].
-    async fn request_replica_clone(
-        &self,
-        node: NodeId,
-        mismatch: TableMismatch,
-        state: &mut PostDdlCheckState,
-    ) {
-        let TableMismatch { table, difference } = mismatch;
-        let is_outvoted = !FeatureState::of(&self.context)
-            .mismatched_tables
-            .borrow()
-            .is_empty();
-        let may_clone = self.context.config.verify.repair
-            && !is_outvoted
-            && self.context.cluster_view().has_other_candidate(node);
-        if !may_clone {
-            // The difference has been reported. The next comparison finds it again.
-            return;
-        }
-        if !state.request_clone(node) {
-            tracing::error!(
-                %node,
-                table,
-                clones = CLONES_MAX,
-                difference = %difference,
-                "a replica's table differs even after repeated clones; not cloning it again"
-            );
-            return;
-        }
-        tracing::warn!(
-            %node,
-            table,
-            "a statement produced different data on a replica; requesting a clone"
-        );
-        self.send_result(node, &table, &difference, true).await;
-        let mut view = self.context.serving.view();
-        let has_started = view.wait_for(|view| {
-            let node = view.nodes.get(&node);
-            node.is_none_or(|node| node.role != Role::Replica)
-        });
-        let _ = timeout(CLONE_START_TIMEOUT, has_started).await;
-        state.count_started_clones(&self.context.cluster_view());
-    }
-
-    /// Compares the suspect tables of `nodes` with the primary's.
-    async fn compare_suspects(
+    /// Compares the suspect tables of `nodes` with the primary's, each under `lock`, and publishes the results.
+    pub(super) async fn compare_suspects(
         &self,
         suspects: &PossiblyDivergedTables,
         nodes: &[NodeId],
+        lock: Option<&Mutex<()>>,
     ) -> Result<ReplicaComparisonSummary, PostDdlConsistencyCheckError> {
         let mut session = self.session().await?;
         let pending = &self.context.shared.pending_checks;
@@ -182,19 +107,21 @@ impl ConsistencyChecker {
         }
         let tables = super::with_listing_timeout(session.list_suspect_tables(suspects)).await?;
         drop(session);
-        let started = Instant::now();
         let mut summary = ReplicaComparisonSummary {
-            equal: nodes.iter().copied().collect(),
+            compared: nodes.iter().copied().collect(),
             ..ReplicaComparisonSummary::default()
         };
-        for table in &tables {
-            self.compare_suspect(table, nodes, &mut summary).await;
-            self.serving_epoch()?;
-            if !summary.mismatches.is_empty() && started.elapsed() > EARLY_CLONE_AFTER {
-                summary.equal.clear();
-                break;
-            }
+        for table in &self.without_ignored(tables) {
+            self.compare_suspect(table, nodes, lock, &mut summary)
+                .await?;
         }
+        if suspects.catalog {
+            let outcomes = self.compare_definitions(nodes).await;
+            let failed = failed_nodes(&outcomes);
+            summary.compared.retain(|id| !failed.contains(id));
+            summary.record_differences(&outcomes);
+        }
+        self.serving_epoch()?;
         Ok(summary)
     }
 
@@ -202,44 +129,41 @@ impl ConsistencyChecker {
         &self,
         table: &BaseTable,
         nodes: &[NodeId],
+        lock: Option<&Mutex<()>>,
         summary: &mut ReplicaComparisonSummary,
-    ) {
+    ) -> Result<(), PostDdlConsistencyCheckError> {
         let mut remaining = nodes.to_vec();
         for attempts_left in (0..TABLE_ATTEMPTS).rev() {
             let available = available_replicas(&self.context.cluster_view());
             for id in nodes.iter().filter(|id| !available.contains(id)) {
                 summary.became_unavailable.insert(*id);
-                summary.equal.remove(id);
+                summary.compared.remove(id);
             }
             remaining.retain(|id| !summary.became_unavailable.contains(id));
             if remaining.is_empty() {
                 break;
             }
-            let guard = self.locks.table.lock().await;
+            let guard = OptionFuture::from(lock.map(Mutex::lock)).await;
+            let start = self.begin_comparison()?;
             let outcomes = self.compare_table(table, &remaining).await;
             drop(guard);
+            self.publish(start, &outcomes).await;
+            summary.record_differences(&outcomes);
             // No results at all mean that the table was dropped.
-            remaining.clear();
-            for outcome in &outcomes {
-                match &outcome.result {
-                    TableComparisonResult::Equal => {}
-                    TableComparisonResult::Differs(difference) => {
-                        summary.equal.remove(&outcome.node);
-                        let mismatch = TableMismatch {
-                            table: outcome.table.clone(),
-                            difference: difference.clone(),
-                        };
-                        summary.mismatches.entry(outcome.node).or_insert(mismatch);
-                    }
-                    TableComparisonResult::NotCompared(_) => remaining.push(outcome.node),
-                }
-            }
-            self.report(outcomes, None).await;
+            remaining = failed_nodes(&outcomes);
             if remaining.is_empty() || attempts_left == 0 {
                 break;
             }
             tokio::time::sleep(TABLE_RETRY_DELAY).await;
         }
-        summary.equal.retain(|id| !remaining.contains(id));
+        summary.compared.retain(|id| !remaining.contains(id));
+        Ok(())
     }
+}
+
+fn failed_nodes(outcomes: &[TableComparison]) -> Vec<NodeId> {
+    let failed = outcomes
+        .iter()
+        .filter(|outcome| !outcome.result.is_compared());
+    failed.map(|outcome| outcome.node).collect()
 }

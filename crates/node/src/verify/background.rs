@@ -4,15 +4,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_mysqld::{BaseTable, KeyRange, TableName};
-use quorate_proxy::RoleWatch;
-use quorate_types::error_chain;
+use quorate_types::{NodeId, error_chain};
 use tokio::time::{Instant, sleep};
 
 use super::error::ServerQueryError;
+use super::findings::ComparisonStart;
 use super::range_check::RangeComparisonResult;
+use super::results::{TableComparison, TableComparisonResult};
 use super::throttle::{TableChecksumThrottle, duty_percent};
 use super::{ConsistencyChecker, OPERATION_TIMEOUT, with_listing_timeout, with_timeout};
 use crate::core::context::NodeContext;
+use crate::core::shared_state::data_marks::MarkKind;
 use crate::core::shared_state::pending_checks::{
     ConsistencyCheckCheckpoint, ConsistencyCheckCursor,
 };
@@ -25,8 +27,6 @@ const START_DELAY: Duration = Duration::from_secs(5);
 /// How long a pass waits for an unavailable replica, which may be restarting, before it continues
 /// without it.
 const REPLICA_WAIT: Duration = Duration::from_secs(30);
-/// The interval at which a mismatching range is compared again, unless passes are more frequent.
-const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The state of the background consistency check during one epoch. Anything that must outlive the
 /// epoch is in the [`ConsistencyCheckCheckpoint`].
@@ -36,31 +36,21 @@ struct BackgroundConsistencyCheck<'a> {
     /// The tables of this pass, sorted; `None` until they are listed.
     tables: Option<Vec<TableName>>,
     replica_absent_since: Option<Instant>,
-    recheck_at: Instant,
+    /// The replicas that have been equal in all ranges of the current table, and when its first range was read. `None`
+    /// if that was in another epoch.
+    equal_so_far: Option<(ComparisonStart, Vec<NodeId>)>,
 }
 
 impl ConsistencyChecker {
-    /// Runs the check whenever this node is the primary. The end of the epoch cancels it at once.
     pub(super) async fn check_in_background(self) {
-        let mut serving = self.context.serving.serving_epoch();
-        loop {
-            self.context.clock.sleep_aligned(POLL_INTERVAL).await;
-            let Ok(epoch) = self.serving_epoch() else {
-                continue;
-            };
-            let check = BackgroundConsistencyCheck {
-                checker: &self,
-                throttle: TableChecksumThrottle::new(self.context.config.verify.duty_percent),
-                tables: None,
-                replica_absent_since: None,
-                recheck_at: Instant::now(),
-            };
-            tokio::select! {
-                biased;
-                _ = serving.wait_for(|serves| *serves != Some(epoch)) => {}
-                () = check.run() => {}
-            }
-        }
+        let check = || BackgroundConsistencyCheck {
+            checker: &self,
+            throttle: TableChecksumThrottle::new(self.context.config.verify.duty_percent),
+            tables: None,
+            replica_absent_since: None,
+            equal_so_far: None,
+        };
+        self.while_primary(|| Box::pin(check().run())).await;
     }
 }
 
@@ -91,13 +81,6 @@ impl BackgroundConsistencyCheck<'_> {
         if !self.are_replicas_ready() {
             return false;
         }
-        if let Some((table, range)) = &checkpoint.mismatch
-            && Instant::now() >= self.recheck_at
-        {
-            self.recheck(table, range).await;
-            self.recheck_at = self.throttle.acquire().await + interval.min(RECHECK_INTERVAL);
-            return true;
-        }
         if let Some(position) = checkpoint.position {
             return self.advance(position).await;
         }
@@ -127,23 +110,6 @@ impl BackgroundConsistencyCheck<'_> {
         !replicas.available.is_empty() && since.elapsed() >= REPLICA_WAIT
     }
 
-    async fn recheck(&mut self, table: &TableName, range: &KeyRange) {
-        let result = self
-            .checker
-            .check_range(&mut self.throttle, table, range, true);
-        match result.await {
-            RangeComparisonResult::Differs(vote) => {
-                self.checker.resolve_mismatch(table, vote).await
-            }
-            RangeComparisonResult::Equal { replicas, .. }
-                if replicas.len() < self.checker.member_replicas().total => {}
-            RangeComparisonResult::Equal { .. } | RangeComparisonResult::Obsolete => {
-                self.update(|new| new.mismatch = None)
-            }
-            RangeComparisonResult::Skipped(_) => {}
-        }
-    }
-
     /// Compares the next range, or finishes the pass. Returns false if the tables cannot be listed.
     async fn advance(&mut self, mut position: ConsistencyCheckCursor) -> bool {
         if self.tables.is_none() {
@@ -156,7 +122,7 @@ impl BackgroundConsistencyCheck<'_> {
         let (table, next_table) = (tables.get(at).cloned(), tables.get(at + 1).cloned());
         // A single server has nothing to be compared with.
         let Some(table) = table.filter(|_| self.checker.member_replicas().total > 0) else {
-            self.finish_pass(&position);
+            self.finish_pass(&position).await;
             return true;
         };
         if table != position.table {
@@ -166,16 +132,10 @@ impl BackgroundConsistencyCheck<'_> {
             if !position.is_table_in_doubt {
                 let unchecked = &FeatureState::of(&self.checker.context).unchecked_tables;
                 unchecked.send_modify(|unchecked| unchecked.remove(&position.table));
-                let (name, view) = (
-                    position.table.to_string(),
-                    self.checker.context.cluster_view(),
-                );
-                for node in view.nodes.keys() {
-                    self.checker.mark_table(*node, &name, false).await;
-                }
             }
+            self.publish_equal(&position.table).await;
             let Some(next_table) = next_table else {
-                self.finish_pass(&position);
+                self.finish_pass(&position).await;
                 return true;
             };
             self.enter_table(&mut position, next_table);
@@ -193,25 +153,71 @@ impl BackgroundConsistencyCheck<'_> {
         };
     }
 
-    fn finish_pass(&mut self, position: &ConsistencyCheckCursor) {
+    /// Tells a former primary that it is equal in `table`. Marks are left to their own, stricter comparison.
+    async fn publish_equal(&mut self, table: &TableName) {
+        let Some((start, mut nodes)) = self.equal_so_far.take() else {
+            return;
+        };
+        let view = self.checker.context.cluster_view();
+        nodes.retain(|id| {
+            view.nodes
+                .get(id)
+                .is_some_and(|node| !node.differs.contains(&table.to_string()))
+        });
+        let results = nodes
+            .into_iter()
+            .map(|node| (node, TableComparisonResult::Equal));
+        self.publish(start, table, results).await;
+    }
+
+    async fn publish(
+        &self,
+        start: ComparisonStart,
+        table: &TableName,
+        results: impl Iterator<Item = (NodeId, TableComparisonResult)>,
+    ) {
+        let outcome = |(node, result)| TableComparison {
+            node,
+            kind: MarkKind::Rows,
+            table: table.to_string(),
+            result,
+        };
+        let outcomes: Vec<_> = results.map(outcome).collect();
+        self.checker.publish(start, &outcomes).await;
+    }
+
+    /// Compares the definitions. Returns whether every replica that is available was compared.
+    async fn compare_definitions(&mut self) -> bool {
+        let started = self.throttle.acquire().await;
+        let replicas = self.checker.member_replicas().available;
+        let outcomes = self.checker.compare_definitions(&replicas).await;
+        self.throttle.charge(started.elapsed());
+        outcomes.iter().all(|outcome| outcome.result.is_compared())
+    }
+
+    async fn finish_pass(&mut self, position: &ConsistencyCheckCursor) {
+        let is_complete = self.compare_definitions().await && !position.is_incomplete;
         let now_ms = self.checker.context.clock.wall_ms();
         self.tables = None;
         self.update(|new| {
             new.position = None;
-            if !position.is_incomplete {
+            if is_complete {
                 new.last_complete_ms = now_ms;
             }
         });
-        tracing::debug!(
-            complete = !position.is_incomplete,
-            "finished a consistency check pass"
-        );
+        tracing::debug!(complete = is_complete, "finished a consistency check pass");
     }
 
     /// Compares the next key range and moves `position` past it. Returns whether it was the table's
     /// last range.
     async fn compare_next_range(&mut self, position: &mut ConsistencyCheckCursor) -> bool {
         let table = position.table.clone();
+        let Ok(start) = self.checker.begin_comparison() else {
+            return false;
+        };
+        if position.after.is_empty() {
+            self.equal_so_far = Some((start, self.checker.member_replicas().available));
+        }
         let (range, result) = match self.find_next_range(position).await {
             Ok(range) => {
                 // A table without a key is one range, however large.
@@ -227,6 +233,11 @@ impl BackgroundConsistencyCheck<'_> {
                 (KeyRange::default(), RangeComparisonResult::Skipped(cause))
             }
         };
+        if let Some((_, equal)) = &mut self.equal_so_far {
+            equal.retain(|node| {
+                matches!(&result, RangeComparisonResult::Equal { replicas, .. } if replicas.contains(node))
+            });
+        }
         match result {
             RangeComparisonResult::Equal {
                 replicas,
@@ -237,13 +248,12 @@ impl BackgroundConsistencyCheck<'_> {
                 position.is_incomplete |= is_partial;
                 position.is_table_in_doubt |= is_partial;
             }
-            RangeComparisonResult::Differs(vote) => {
+            RangeComparisonResult::Differs(differences) => {
                 position.is_table_in_doubt = true;
-                // Save the range first, because the repair may be a switchover that ends this
-                // epoch.
-                self.update(|new| new.mismatch = Some((table.clone(), range.clone())));
-                self.checker.resolve_mismatch(&table, vote).await;
-                self.recheck_at = Instant::now() + START_DELAY;
+                let differs =
+                    |(node, difference)| (node, TableComparisonResult::Differs(difference));
+                self.publish(start, &table, differences.into_iter().map(differs))
+                    .await;
             }
             // The next range starts the table again if its key has changed, and ends it if it was dropped.
             RangeComparisonResult::Obsolete if range != KeyRange::default() => return false,
@@ -293,8 +303,7 @@ impl BackgroundConsistencyCheck<'_> {
             async { with_listing_timeout(self.checker.session().await?.base_tables()).await };
         let tables = tables.await;
         self.throttle.charge(started.elapsed());
-        let tables = tables.ok()?;
-        self.checker.clear_dropped_tables(&tables).await;
+        let tables = self.checker.without_ignored(tables.ok()?);
         let comparable = tables.into_iter().filter(BaseTable::supports_snapshots);
         let mut names: Vec<_> = comparable.map(|table| table.name).collect();
         names.sort();

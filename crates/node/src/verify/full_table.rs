@@ -14,6 +14,7 @@ use super::snapshot::TableDigest;
 use super::table_compare::{TableChecksumOptions, TableLockTimeouts};
 use super::{ConsistencyChecker, TABLE_ATTEMPTS, TABLE_RETRY_DELAY, with_timeout};
 use crate::core::leadership::require_apply_level;
+use crate::core::shared_state::data_marks::MarkKind;
 
 const RANGE_ROWS_MAX: u64 = 1_000_000;
 /// A range is so small that a server which reads only this many rows per second stays within `verify.table_max_s`.
@@ -59,6 +60,7 @@ impl ConsistencyChecker {
         };
         let comparison = |(node, result)| TableComparison {
             node,
+            kind: MarkKind::Rows,
             table: table.name.to_string(),
             result,
         };

@@ -9,17 +9,25 @@
 use std::sync::Arc;
 
 use quorate_binlog::{NondeterministicChanges, origin_of_statement};
-use quorate_mysqld::{SettingChangePosition, SettingsHistory, is_unlogged_setting};
-use quorate_types::{Gtid, LogIndex, LogReadError, NodeId};
+use quorate_mysqld::{
+    RetainDatadirError, SettingChangePosition, SettingsHistory, is_unlogged_setting,
+};
+use quorate_role::{CloneRequiredReason, MysqldLifecycleState};
+use quorate_types::{Gtid, LogIndex, LogReadError, NodeId, error_chain};
 
+use super::obstacle::reported_marks;
 use super::pending_checks::CHECKS_FILE;
+use super::retained_data;
 use crate::core::context::NodeContext;
 use crate::core::hooks::{DivergenceTracker, NondeterministicReplayRisks};
 use crate::core::log::scan_transactions;
+use crate::core::mark_file;
+use crate::core::server::applier::log_needs_another_server;
+use crate::core::shared_state::data_marks::MarkKind;
 use crate::core::shared_state::pending_checks::PendingConsistencyChecks;
 use crate::feature_state::FeatureState;
 
-/// Records the late values of this node's server.
+/// Records the late values of this node's server, and what a clone does to them and to its marks.
 pub(crate) struct LateValueTracker(pub(crate) Arc<NodeContext>);
 
 #[tonic::async_trait]
@@ -31,8 +39,42 @@ impl DivergenceTracker for LateValueTracker {
         before_catching_up(&self.0, next).await
     }
 
-    fn on_cloned(&self, donor: NodeId) {
-        on_cloned(&self.0, donor);
+    async fn before_clone(&self) -> Result<(), RetainDatadirError> {
+        let context = &self.0;
+        let cannot_apply = matches!(
+            context.phase(),
+            MysqldLifecycleState::MustClone {
+                defect: CloneRequiredReason::Suspect,
+                ..
+            }
+        );
+        let differs = cannot_apply || !context.shared.data_marks.get().is_empty();
+        if differs && let Err(error) = retained_data::request(context).await {
+            if context.shared.data_marks.get().has_contested_mark()
+                && !log_needs_another_server(&context.cluster_view())
+            {
+                return Err(error);
+            }
+            tracing::info!(
+                error = error_chain(&error),
+                "the clone cannot keep the server's current data"
+            );
+        }
+        Ok(())
+    }
+
+    async fn on_cloned(&self, donor: NodeId) {
+        let context = &self.0;
+        on_cloned(context, donor);
+        let is_primary = context.applied_state().primary == Some(donor);
+        let reported = reported_marks(context)
+            .remove(&donor)
+            .filter(|_| !is_primary);
+        let marks = reported.into_iter().flat_map(|donor| donor.marks);
+        let inherited = marks.map(|mark| (mark.name, MarkKind::new(mark.is_definition)));
+        let inherited = inherited.collect();
+        // After a failure, which the status reports, the old marks remain until they are compared again.
+        let _ = mark_file::update(context, |_, marks| marks.on_cloned(inherited)).await;
     }
 }
 

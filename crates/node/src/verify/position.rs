@@ -61,6 +61,7 @@ pub(super) fn checksum_request(
 }
 
 impl ConsistencyChecker {
+    /// An empty `table` stands for the definitions.
     pub(super) async fn take_positioned_snapshots(
         &self,
         table: &TableName,

@@ -37,7 +37,13 @@ impl<'a> VerifyReplySender<'a> {
         self.done_bytes += self.unread.remove(table).unwrap_or_default();
     }
 
-    pub(super) async fn send(&self, outcome: TableComparison) {
+    pub(super) async fn send_all(&self, outcomes: Vec<TableComparison>) {
+        for outcome in outcomes {
+            self.send(outcome).await;
+        }
+    }
+
+    async fn send(&self, outcome: TableComparison) {
         let reply = VerifyReply {
             done_bytes: self.done_bytes,
             total_bytes: self.total_bytes,
@@ -53,6 +59,7 @@ mod tests {
     use quorate_types::NodeId;
 
     use super::*;
+    use crate::core::shared_state::data_marks::MarkKind;
     use crate::verify::results::TableComparisonResult;
 
     #[tokio::test]
@@ -65,6 +72,7 @@ mod tests {
             sender.mark_done(&table(name));
             let outcome = TableComparison {
                 node: NodeId(2),
+                kind: MarkKind::Rows,
                 table: table(name).to_string(),
                 result: TableComparisonResult::Equal,
             };

@@ -2,18 +2,19 @@
 //!
 //! In the first attempt, each server reads at a slightly different position in the log, which delays no commit. Equal
 //! checksums settle the range. Different ones may come from concurrent writes, so the range is read again at an exact
-//! position. A difference counts only when two exact reads divide the servers in the same way.
+//! position. A difference counts only when two exact reads find it on the same replicas.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_mysqld::{KeyRange, TableName};
 use quorate_types::{NodeId, Role, Standing, error_chain};
 
 use super::ConsistencyChecker;
+use super::results::TableComparisonResult;
 use super::snapshot::TableDigest;
 use super::table_compare::{TableChecksumOptions, TableLockTimeouts};
 use super::throttle::TableChecksumThrottle;
-use super::vote::ServersGroupedByChecksum;
 
 const ATTEMPTS_MAX: u32 = 12;
 const FAILURES_MAX: u32 = 4;
@@ -31,7 +32,8 @@ pub(super) enum RangeComparisonResult {
         replicas: Vec<NodeId>,
         read_time: Duration,
     },
-    Differs(ServersGroupedByChecksum),
+    /// Describes the difference of each replica that has one.
+    Differs(BTreeMap<NodeId, String>),
     /// The table was dropped, or its primary key has changed.
     Obsolete,
     /// Holds the cause.
@@ -71,7 +73,7 @@ impl ConsistencyChecker {
         range: &KeyRange,
         exact_first: bool,
     ) -> RangeComparisonResult {
-        let (mut is_exact, mut unconfirmed, mut failures) = (exact_first, None, 0);
+        let (mut is_exact, mut unconfirmed, mut failures) = (exact_first, Vec::new(), 0);
         for _ in 0..ATTEMPTS_MAX {
             let scope = TableChecksumOptions {
                 range: Some(range.clone()),
@@ -82,8 +84,8 @@ impl ConsistencyChecker {
                 continue;
             };
             match result {
-                RangeComparisonResult::Differs(vote) if unconfirmed.as_ref() != Some(&vote) => {
-                    unconfirmed = Some(vote);
+                RangeComparisonResult::Differs(found) if !found.keys().eq(&unconfirmed) => {
+                    unconfirmed = found.into_keys().collect();
                 }
                 RangeComparisonResult::Skipped(_) if failures + 1 < FAILURES_MAX => {
                     tokio::time::sleep(RETRY_DELAY * 2_u32.pow(failures)).await;
@@ -129,31 +131,34 @@ impl ConsistencyChecker {
                 return Some(RangeComparisonResult::Skipped(error));
             }
         };
-        let primary = self.context.node();
-        let mut contents = vec![(primary, read.primary)];
-        let mut cause = "a replica returned no checksum".to_owned();
+        let (mut differences, mut failure) = (BTreeMap::new(), None);
         for (node, reply) in read.replicas {
-            match reply {
-                Ok(reply) => {
-                    contents.extend(TableDigest::from_reply(reply).map(|content| (node, content)))
+            let result = reply.map_or_else(
+                |error| TableComparisonResult::NotCompared(error_chain(&error)),
+                |reply| TableComparisonResult::compare(&read.primary, &reply),
+            );
+            match result {
+                TableComparisonResult::Equal => {}
+                TableComparisonResult::Differs(difference) => {
+                    drop(differences.insert(node, difference))
                 }
-                Err(error) => {
-                    let error = error_chain(&error);
+                TableComparisonResult::NotCompared(error) => {
                     tracing::debug!(%table, %node, error, "failed to compare a key range");
-                    cause = format!("node {node}: {error}");
+                    failure = Some(format!("node {node}: {error}"));
                 }
             }
         }
-        let vote = ServersGroupedByChecksum::count(primary, &contents, replicas.total + 1);
-        if !vote.is_unanimous() {
-            return scope.exact.map(|_| RangeComparisonResult::Differs(vote));
+        if !differences.is_empty() {
+            return scope
+                .exact
+                .map(|_| RangeComparisonResult::Differs(differences));
         }
-        Some(match contents.len() > replicas.available.len() {
-            true => RangeComparisonResult::Equal {
+        Some(match failure {
+            None => RangeComparisonResult::Equal {
                 replicas: replicas.available,
                 read_time: read.read_time,
             },
-            false => RangeComparisonResult::Skipped(cause),
+            Some(cause) => RangeComparisonResult::Skipped(cause),
         })
     }
 }

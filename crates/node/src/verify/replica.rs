@@ -9,6 +9,7 @@ use quorate_wire::v1::{ChecksumTableReply, ChecksumTableRequest};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
+use super::definitions::to_replies;
 use super::error::ServeChecksumError;
 use super::snapshot::TableSnapshot;
 use super::{ChecksumResult, ConsistencyChecker, WRITE_BLOCK_MAX, with_timeout};
@@ -25,6 +26,7 @@ struct ChecksumJob {
     range: Option<KeyRange>,
     executed: GtidSet,
     epoch: Epoch,
+    own_version: String,
 }
 
 impl ChecksumJob {
@@ -34,7 +36,8 @@ impl ChecksumJob {
     ) -> Result<Self, ServeChecksumError> {
         let primary = Version::parse_supported(&request.server_version);
         let primary = primary.map_err(ServeChecksumError::PrimaryVersion)?;
-        if !own.version.same_series(primary) {
+        // The primary decides what different definitions mean between versions.
+        if !own.version.same_series(primary) && !request.schema.is_empty() {
             let replica = own.version;
             return Err(ServeChecksumError::OtherSeries { replica, primary });
         }
@@ -50,6 +53,7 @@ impl ChecksumJob {
             }),
             executed: executed.map_err(ServeChecksumError::InvalidGtidSet)?,
             epoch: request.epoch.ok_or(ServeChecksumError::NoEpoch)?.into(),
+            own_version: own.version_text.clone(),
         })
     }
 }
@@ -114,6 +118,13 @@ impl ConsistencyChecker {
             opened = self.snapshot_with_paused_feed(requests, replies) => opened?,
         };
         let reply = match snapshot {
+            Some(snapshot) if job.table.schema.is_empty() => {
+                let definitions = snapshot.definitions(&self.context, job.epoch).await?;
+                for reply in to_replies(definitions, job.own_version) {
+                    let _ = replies.send(Ok(reply)).await;
+                }
+                return Ok(());
+            }
             Some(snapshot) => {
                 let digest = snapshot.checksum(&self.context, job.epoch, job.range.as_ref());
                 digest.await?.into_reply()

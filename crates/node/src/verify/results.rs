@@ -1,21 +1,10 @@
-//! The results of comparing a table on a replica, and the set of differing tables that a node shows
-//! in its status.
+//! The results of comparing a table or a definition on a replica.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
-
-use quorate_role::MysqldLifecycleState;
 use quorate_types::NodeId;
 use quorate_wire::v1::{ChecksumTableReply, VerifyReply};
 
 use super::snapshot::TableDigest;
-use crate::core::context::NodeContext;
-use crate::core::shared_state::warnings::WarningKind;
-use crate::feature_state::FeatureState;
-
-/// The maximum number of differing tables that the status lists. Every mismatch is logged
-/// regardless.
-const LISTED_TABLES_MAX: usize = 100;
+use crate::core::shared_state::data_marks::MarkKind;
 
 /// The result of comparing one table on one replica with the primary.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,11 +16,12 @@ pub(crate) enum TableComparisonResult {
     NotCompared(String),
 }
 
-/// A comparison result, with the node and the table that it applies to. An empty `table` means all
-/// tables of the node.
+/// A comparison result, with the node and the table or definition that it applies to. An empty `table`
+/// means all of that kind.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TableComparison {
     pub(crate) node: NodeId,
+    pub(crate) kind: MarkKind,
     pub(crate) table: String,
     pub(crate) result: TableComparisonResult,
 }
@@ -66,6 +56,13 @@ impl TableComparisonResult {
         }
     }
 
+    pub(crate) fn difference(&self) -> Option<&str> {
+        match self {
+            Self::Differs(difference) => Some(difference),
+            Self::Equal | Self::NotCompared(_) => None,
+        }
+    }
+
     pub(crate) fn is_compared(&self) -> bool {
         !matches!(self, Self::NotCompared(_))
     }
@@ -83,43 +80,6 @@ impl From<TableComparison> for VerifyReply {
                 TableComparisonResult::NotCompared(reason) => format!("not compared: {reason}"),
             },
             ..Self::default()
-        }
-    }
-}
-
-/// Adds a table to the set of differing tables, or removes it. Returns whether the set changed.
-pub(crate) fn update_differing(
-    differing: &mut BTreeSet<String>,
-    table: &str,
-    differs: bool,
-) -> bool {
-    match differs {
-        false => differing.remove(table),
-        true => differing.len() < LISTED_TABLES_MAX && differing.insert(table.to_owned()),
-    }
-}
-
-/// Clears this node's set of differing tables whenever it becomes obsolete: after a clone has
-/// replaced the data, and when the node is the primary, whose rows are then the reference.
-pub(crate) async fn clear_obsolete_mismatches(context: Arc<NodeContext>) {
-    let mut control = context.shared.control();
-    let mut was_to_be_cloned = false;
-    loop {
-        let phase = control.borrow_and_update().phase.clone();
-        let is_to_be_cloned = matches!(phase, MysqldLifecycleState::MustClone { .. });
-        if was_to_be_cloned && !is_to_be_cloned
-            || matches!(phase, MysqldLifecycleState::Primary { .. })
-        {
-            let differs = &FeatureState::of(&context).mismatched_tables;
-            differs.send_if_modified(|differing| !std::mem::take(differing).is_empty());
-            context
-                .shared
-                .warnings
-                .set(WarningKind::RepairBlocked, None);
-        }
-        was_to_be_cloned = is_to_be_cloned;
-        if control.changed().await.is_err() {
-            return;
         }
     }
 }
@@ -209,6 +169,7 @@ mod tests {
         ];
         let outcome = |result: &TableComparisonResult| TableComparison {
             node: NodeId(2),
+            kind: MarkKind::Rows,
             table: "app.t".to_owned(),
             result: result.clone(),
         };
@@ -218,19 +179,5 @@ mod tests {
         });
         let expected = [(true, ""), (true, "so"), (false, "not compared: it lags")];
         assert!(replies.eq(expected.map(|(compared, wrong)| (compared, wrong.to_owned()))));
-    }
-
-    #[test]
-    fn differing_set_is_bounded_and_cleared_on_match() {
-        let mut differing = BTreeSet::new();
-        assert!(update_differing(&mut differing, "app.t", true));
-        assert!(!update_differing(&mut differing, "app.t", true));
-        assert!(!update_differing(&mut differing, "app.other", false));
-        assert!(update_differing(&mut differing, "app.t", false));
-        assert!(differing.is_empty());
-        for table in 0..2 * LISTED_TABLES_MAX {
-            update_differing(&mut differing, &table.to_string(), true);
-        }
-        assert_eq!(differing.len(), LISTED_TABLES_MAX);
     }
 }

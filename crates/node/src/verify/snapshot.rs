@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_mysqld::{AdminSession, AdminSessionError, KeyRange, TableName};
+use quorate_mysqld::{AdminSession, AdminSessionError, Definitions, KeyRange, TableName};
 use quorate_types::{Epoch, GtidSet};
 use quorate_wire::v1::ChecksumTableReply;
 use tokio::sync::Mutex;
@@ -42,17 +42,6 @@ impl TableDigest {
     /// The value of `rows` when the requested key range does not match the table's primary key. It
     /// is sent to other nodes and compared as a checksum, so the text must not change.
     pub(super) const OTHER_KEY: &str = "rows with another primary key";
-    const NO_TABLE: &str = "no table";
-
-    /// Extracts the digest from a replica's reply. Returns `None` if the reply contains no result.
-    pub(super) fn from_reply(reply: ChecksumTableReply) -> Option<Self> {
-        let rows = match reply.missing {
-            true => Self::NO_TABLE.to_owned(),
-            false => reply.checksum,
-        };
-        let stop_words = reply.stop_words;
-        (!rows.is_empty()).then_some(Self { rows, stop_words })
-    }
 
     pub(super) fn into_reply(self) -> ChecksumTableReply {
         ChecksumTableReply {
@@ -60,13 +49,6 @@ impl TableDigest {
             stop_words: self.stop_words,
             ..ChecksumTableReply::default()
         }
-    }
-
-    /// Returns whether two servers have the same content. Stopwords count only if both servers
-    /// reported them.
-    pub(super) fn matches(&self, other: &Self) -> bool {
-        let (own, theirs) = (&self.stop_words, &other.stop_words);
-        self.rows == other.rows && (own.is_empty() || theirs.is_empty() || own == theirs)
     }
 }
 
@@ -84,6 +66,7 @@ pub(crate) struct ChecksumSessionFactory {
 /// An open snapshot of one table. If it is dropped while its checksum is being computed, the query
 /// is killed on mysqld.
 pub(super) struct TableSnapshot {
+    /// Empty for a snapshot of the definitions.
     table: TableName,
     pub(super) session: AdminSession,
     /// A second session, which detects whether the snapshot blocks other statements.
@@ -178,7 +161,7 @@ impl TableSnapshot {
     /// Opens the snapshot, or replaces it with a newer one. Returns whether the table exists.
     async fn open(&mut self) -> Result<bool, AdminSessionError> {
         self.session.begin_snapshot(self.time_limit).await?;
-        self.session.lock_definition(&self.table).await
+        Ok(self.table == TableName::default() || self.session.lock_definition(&self.table).await?)
     }
 
     /// Like [`Self::open`], but also determines the snapshot's position. Returns `None` if a commit interfered.
@@ -205,6 +188,19 @@ impl TableSnapshot {
     ) -> Result<Option<KeyRange>, ChecksumError> {
         let kill_guard = self.begin_scan()?;
         let read = self.session.next_key_range(&self.table, after, rows);
+        let read = unless_aborted(read, &mut self.monitor, context, epoch, self.time_limit).await?;
+        kill_guard.disarm();
+        Ok(read?)
+    }
+
+    /// Reads the checksums of all definitions. Aborts if this node leaves `epoch`.
+    pub(super) async fn definitions(
+        mut self,
+        context: &NodeContext,
+        epoch: Epoch,
+    ) -> Result<Definitions, ChecksumError> {
+        let kill_guard = self.begin_scan()?;
+        let read = self.session.definitions();
         let read = unless_aborted(read, &mut self.monitor, context, epoch, self.time_limit).await?;
         kill_guard.disarm();
         Ok(read?)

@@ -34,6 +34,8 @@ const STOPPING_MESSAGE: &str = "shutting down; waiting for client sessions to fi
 
 const STALE_MESSAGE: &str = "replication lag exceeds the limit; this replica serves no reads until it has \
      caught up";
+const MARKED_MESSAGE: &str =
+    "its data differs from the primary's, so this replica serves no reads and cannot be promoted";
 const CATCHING_UP_MESSAGE: &str = "catching up; this replica serves no reads until the primary has checked its tables for consistency";
 const UNCHECKED_MESSAGE: &str = "this replica has applied statements whose results each server computes \
      itself, and serves no reads until the primary has checked the tables for consistency";
@@ -77,8 +79,7 @@ impl LocalNodeStatusBuilder {
         let health = self.health();
         let has_lease = context.serving.has_valid_lease(context.clock.boot_time());
         let raft = context.raft_view();
-        let is_leader = raft.is_leader;
-        let removed = context.participation.is_removed() && !is_leader;
+        let removed = context.participation.is_removed() && !raft.is_leader;
         let role = match has_lease {
             // Whatever the state of its server, a removed node lets nothing through its gate and no
             // replica follows it.
@@ -86,15 +87,14 @@ impl LocalNodeStatusBuilder {
             true => control.role_with_lease,
             false => control.role_without_lease,
         };
-        let is_abstaining =
-            matches!(role, Role::Replica | Role::Witness) && context.raft.is_in_vote_delay();
+        let is_abstaining = self.is_abstaining(role);
         let raft_dir_problem = context.raft.raft_dir_state().exclusion_reason();
         let healthy = match role {
             _ if is_abstaining || raft_dir_problem.is_some() => false,
             Role::Primary => health.is_healthy,
             // The last check may date from a promotion or a repair, when it does not judge replication.
             Role::Replica => health.is_healthy && !health.has_failed_transaction,
-            Role::Witness => is_leader || context.participation.has_leader_contact(),
+            Role::Witness => raft.is_leader || context.participation.has_leader_contact(),
             _ => false,
         };
         let message = match role {
@@ -110,13 +110,15 @@ impl LocalNodeStatusBuilder {
         let (lag, exceeds_max_lag) = self.lag.observe(progress, lag_max, Instant::now());
         let is_stale = exceeds_max_lag && role == Role::Replica;
         let computed_late = encode_late_values(latest.pending_checks.borrow().late.as_ref());
+        let differs = latest.data_marks.get().listed_names();
         let features = FeatureState::of(context);
         let backlog = features.backlog.borrow().clone();
         NodeView {
             role,
             healthy,
             message: match healthy {
-                true => self.healthy_message(is_stale, &computed_late, progress),
+                true if !differs.is_empty() => self.healthy_message(MARKED_MESSAGE),
+                true => self.healthy_message(no_reads_message(is_stale, &computed_late, progress)),
                 false => message.unwrap_or_default(),
             },
             gate_address: context.config.advertised.gate.to_string(),
@@ -134,7 +136,7 @@ impl LocalNodeStatusBuilder {
             sessions: self.gate.read_only_sessions(),
             kept_cuts: features.discarded_transactions.borrow().clone(),
             log: *latest.log.borrow(),
-            differs: Vec::from_iter(features.mismatched_tables.borrow().clone()),
+            differs,
             computed_late,
             settings: (**latest.settings.borrow()).clone(),
             host: context.host_name.clone(),
@@ -145,6 +147,10 @@ impl LocalNodeStatusBuilder {
             following: features.following.borrow().clone(),
             service: self.service(),
         }
+    }
+
+    fn is_abstaining(&self, role: Role) -> bool {
+        matches!(role, Role::Replica | Role::Witness) && self.context.raft.is_in_vote_delay()
     }
 
     fn service(&self) -> ServiceHealth {
@@ -175,15 +181,10 @@ impl LocalNodeStatusBuilder {
         parts.join("; ")
     }
 
-    fn healthy_message(
-        &self,
-        is_stale: bool,
-        computed_late: &str,
-        progress: ReplicationProgress,
-    ) -> String {
+    fn healthy_message(&self, no_reads_reason: &str) -> String {
         match self.context.serving.is_stopping() {
             true => STOPPING_MESSAGE.to_owned(),
-            false => self.with_warnings(no_reads_message(is_stale, computed_late, progress)),
+            false => self.with_warnings(no_reads_reason),
         }
     }
 
@@ -285,6 +286,7 @@ impl LocalNodeStatusBuilder {
             history: Some(context.shared.settings_history.borrow().clone()),
             late: checks.late.clone(),
             checks: Some(checks),
+            marks: Some(context.reported_marks()),
         };
         UnencodedReport { report, state }
     }

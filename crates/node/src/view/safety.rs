@@ -71,6 +71,9 @@ impl NodeVotingAndLiveness<'_> {
             .takeover_obstacle(TakeoverPurpose::FaultTolerance)?;
         match self.view.role {
             _ if obstacle == TakeoverObstacle::CannotCommit => Some(CANNOT_COMMIT),
+            _ if obstacle == TakeoverObstacle::RowsDiffer => {
+                Some("has a server whose data differs from the primary's")
+            }
             _ if obstacle != TakeoverObstacle::Unusable => {
                 Some("has a server whose data may differ from the primary's")
             }
@@ -240,6 +243,16 @@ fn write_block_reason(
     if let Some((id, _)) = with_role(Role::Promoting) {
         return format!("node {id} is being promoted to primary: writes are blocked");
     }
+    let is_marked_replica = |node: &NodeVotingAndLiveness<'_>| {
+        node.counts_for_quorum() && node.view.healthy && node.view.is_marked()
+    };
+    let marked = nodes.iter().find(|(_, node)| is_marked_replica(node));
+    if let Some((id, _)) = marked.filter(|_| servers == 0) {
+        return format!(
+            "the only servers that are left differ from the last primary: writes are blocked. Start that primary, \
+             or accept the other data with `quorate recover --keep-data {id}`"
+        );
+    }
     match with_role(Role::Fenced) {
         Some((id, _)) => format!(
             "node {id} was the primary and cannot reach a majority: writes \
@@ -357,8 +370,8 @@ mod tests {
                 0,
                 1,
                 &[
-                    (2, "has a server whose data may differ from the primary's"),
-                    (3, "has a server whose data may differ from the primary's"),
+                    (2, "has a server whose data differs from the primary's"),
+                    (3, "has a server whose data differs from the primary's"),
                 ],
             ),
             ("PUW", 0, 1, &[(2, "has a server that is not replicating")]),

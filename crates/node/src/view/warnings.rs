@@ -50,7 +50,15 @@ pub(super) fn current_warnings(context: &NodeContext) -> Vec<NodeWarning> {
     // Only a primary keeps these up to date.
     all.retain(|(kind, text)| {
         !text.is_empty()
-            && (is_primary || !matches!(kind, LogGrowing | TablesUnchecked | TakeoverIncomplete))
+            && (is_primary
+                || !matches!(
+                    kind,
+                    LogGrowing
+                        | TablesUnchecked
+                        | RepairBlocked
+                        | DefinitionsDiffer
+                        | TakeoverIncomplete
+                ))
     });
     all.sort_by_key(|(kind, _)| *kind);
     all.into_iter()

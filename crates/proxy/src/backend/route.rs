@@ -61,7 +61,7 @@ impl RoutingState {
 
 fn can_serve_reads(node: &NodeView, max_lag_transactions: u64) -> bool {
     let is_fresh = !node.is_stale && node.lag_transactions <= max_lag_transactions;
-    node.role == Role::Replica && node.healthy && is_fresh
+    node.role == Role::Replica && node.has_trusted_server() && is_fresh
 }
 
 /// Returns the replicas that can take a new session, best first.

@@ -13,6 +13,7 @@ pub(super) enum DisasterRecoveryReport {
     ForceNewCluster(ForceNewClusterReport),
     AcceptErrant(ErrantGtidRecoveryReport),
     ForceServer(ErrantGtidRecoveryReport),
+    KeepData(KeepDataReport),
     /// The transactions to accept are unknown until the server has been forced.
     #[serde(rename = "force_server")]
     ForceServerDryRun(ForceServerDryRunReport),
@@ -28,7 +29,50 @@ impl DisasterRecoveryReport {
                 None => report.format_plan(),
             },
             Self::ForceServerDryRun(states) => states.format(),
+            Self::KeepData(report) => report.format(),
         }
+    }
+}
+
+/// The differences between the servers before an operator chose one of them.
+#[derive(Serialize)]
+pub(super) struct KeepDataReport {
+    pub(super) applied: bool,
+    pub(super) node: u64,
+    pub(super) marked: Vec<DifferingServer>,
+    pub(super) unreachable: Vec<u64>,
+}
+
+#[derive(Serialize)]
+pub(super) struct DifferingServer {
+    pub(super) node: u64,
+    pub(super) differs: Vec<String>,
+}
+
+impl KeepDataReport {
+    fn format(&self) -> String {
+        let mut text = String::new();
+        for DifferingServer { node, differs } in &self.marked {
+            text += &format!(
+                "node {node} differs from the last primary in {}\n",
+                differs.join(", ")
+            );
+        }
+        let (is, are) = match self.applied {
+            true => ("is", "will be"),
+            false => ("would be", "would be"),
+        };
+        text += &format!(
+            "Node {} {is} the primary. Servers that differ from it {are} cloned, and keep their previous data as \
+             mysql.diverged.\n",
+            self.node
+        );
+        for node in &self.unreachable {
+            text += &format!(
+                "Node {node} was not reached. Repeat the command if it differs when it is back.\n"
+            );
+        }
+        text
     }
 }
 

@@ -73,7 +73,7 @@ impl ReplicationRoleStateMachine {
             (None, _) if self.should_be_primary(now) => NextFailoverStep::BeginEpoch,
             (None, _) => NextFailoverStep::Nothing,
             (Some(epoch), MysqldLifecycleState::Replica)
-                if !self.has_ended(epoch) && !self.is_stepping_down() =>
+                if !self.has_ended(epoch) && !self.is_stepping_down() && !self.is_marked =>
             {
                 match self.is_within_unhealthy_grace(now) {
                     true => NextFailoverStep::Nothing,

@@ -48,6 +48,7 @@ impl ReplicationRoleStateMachine {
             RoleInput::Peers(peers) => self.peers = peers,
             RoleInput::Series(series) => self.series = Some(series),
             RoleInput::DataMismatch(has_mismatch) => self.has_mismatch = has_mismatch,
+            RoleInput::Marked(is_marked) => self.is_marked = is_marked,
             RoleInput::CannotCommit(is_blocked) => {
                 self.blocked_since = is_blocked.then(|| self.blocked_since.unwrap_or(now));
             }

@@ -94,10 +94,13 @@ impl ReplicationRoleStateMachine {
     }
 
     /// Returns whether a server with this defect is cloned automatically. One that is only missing
-    /// transactions always is, because it has nothing for an operator to examine.
+    /// transactions always is, because it has nothing for an operator to examine. A marked one has
+    /// already agreed to its clone.
     pub(crate) fn may_clone(&self, defect: CloneRequiredReason) -> bool {
         match defect {
-            CloneRequiredReason::MissingPurged | CloneRequiredReason::Outdated => true,
+            CloneRequiredReason::MissingPurged
+            | CloneRequiredReason::Outdated
+            | CloneRequiredReason::Marked => true,
             CloneRequiredReason::BeingForced => false,
             _ => self.auto_clone,
         }

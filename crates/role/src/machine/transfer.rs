@@ -38,8 +38,8 @@ pub(crate) enum LeadershipTransferDecision {
     Lagging,
     /// Another healthy server can serve sooner, or should be the primary for another reason.
     Yield,
-    /// The leader's server is down, possibly for a long time, so any healthy candidate can serve
-    /// sooner.
+    /// The leader's server is down or marked, possibly for a long time, so any healthy candidate can
+    /// serve sooner.
     NoServer,
 }
 
@@ -133,6 +133,7 @@ impl ReplicationRoleStateMachine {
                 LeadershipTransferDecision::Keep
             }
             MysqldLifecycleState::Promoting { .. } => LeadershipTransferDecision::Lagging,
+            MysqldLifecycleState::Replica if self.is_marked => LeadershipTransferDecision::NoServer,
             MysqldLifecycleState::Replica
                 if (self.replica_healthy || self.is_within_unhealthy_grace(now))
                     && self.has_no_reason_to_yield(now) =>
@@ -238,6 +239,7 @@ impl ReplicationRoleStateMachine {
     pub(crate) fn should_be_primary(&self, now: Tick) -> bool {
         self.phase == MysqldLifecycleState::Replica
             && self.replica_healthy
+            && !self.is_marked
             && self.has_no_reason_to_yield(now)
     }
 

@@ -1564,6 +1564,12 @@ pub struct SuspectTables {
     /// Selects all tables in these schemas. An empty name stands for every schema.
     #[prost(string, repeated, tag = "3")]
     pub schemas: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Selects these tables, each as `schema.table`.
+    #[prost(string, repeated, tag = "4")]
+    pub tables: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Selects the server's definitions, such as those of its views and accounts.
+    #[prost(bool, tag = "5")]
+    pub catalog: bool,
 }
 /// Tables whose rows a server computed while catching up, possibly after the others were compared.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1594,10 +1600,9 @@ pub struct BackgroundCheck {
     /// Unset between passes.
     #[prost(message, optional, tag = "3")]
     pub position: ::core::option::Option<CheckCursor>,
-    /// The latest range that differed. It is compared again until it is equal.
+    /// The next two fields are neither set nor read.
     #[prost(message, optional, tag = "4")]
     pub mismatch: ::core::option::Option<MismatchedRange>,
-    /// When servers were repaired, or the primary was moved, during the last day.
     #[prost(uint64, repeated, tag = "5")]
     pub actions_ms: ::prost::alloc::vec::Vec<u64>,
 }
@@ -1676,93 +1681,6 @@ pub mod service_health {
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct VerifyRequest {}
-/// The result of comparing one table of one replica with the primary.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct VerifyReply {
-    #[prost(uint64, tag = "1")]
-    pub node: u64,
-    /// The table name. Empty if none of the replica's tables could be compared.
-    #[prost(string, tag = "2")]
-    pub table: ::prost::alloc::string::String,
-    #[prost(bool, tag = "3")]
-    pub compared: bool,
-    /// A description of the mismatch, or the reason why the table was not compared. Empty if the table
-    /// matches.
-    #[prost(string, tag = "4")]
-    pub wrong: ::prost::alloc::string::String,
-    /// The estimated size of the tables that the primary has read so far, including this one.
-    #[prost(uint64, tag = "5")]
-    pub done_bytes: u64,
-    /// The estimated size of all tables. 0 if it is unknown, or if the primary or the node that
-    /// forwards its replies runs an older version.
-    #[prost(uint64, tag = "6")]
-    pub total_bytes: u64,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ChecksumTableRequest {
-    #[prost(string, tag = "1")]
-    pub schema: ::prost::alloc::string::String,
-    #[prost(string, tag = "2")]
-    pub table: ::prost::alloc::string::String,
-    /// The replica's snapshot must contain at least these GTIDs.
-    #[prost(bytes = "bytes", tag = "3")]
-    pub executed_gtid_set: ::prost::bytes::Bytes,
-    /// The current epoch. The snapshot must not contain transactions of a later epoch.
-    #[prost(message, optional, tag = "4")]
-    pub epoch: ::core::option::Option<LogId>,
-    /// The `@@version` of the primary's mysqld.
-    #[prost(string, tag = "5")]
-    pub server_version: ::prost::alloc::string::String,
-    /// Compare only these rows. Unset for a comparison of the entire table.
-    #[prost(message, optional, tag = "6")]
-    pub range: ::core::option::Option<KeyRange>,
-}
-/// A range of primary key values. A bound has one value for each leading key column, as the hexadecimal digits of its
-/// text. A bound without values is open.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct KeyRange {
-    /// Exclusive.
-    #[prost(string, repeated, tag = "1")]
-    pub after: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Inclusive.
-    #[prost(string, repeated, tag = "2")]
-    pub up_to: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ChecksumTableReply {
-    /// The checksum of the rows. Empty while it is still being computed.
-    #[prost(string, tag = "1")]
-    pub checksum: ::prost::alloc::string::String,
-    /// Whether the table does not exist on the replica. No further reply follows.
-    #[prost(bool, tag = "2")]
-    pub missing: bool,
-    /// Identifies the stopwords that the table's full-text indexes use. Empty if the table has no such
-    /// index, or if they are unknown.
-    #[prost(string, tag = "3")]
-    pub stop_words: ::prost::alloc::string::String,
-    /// Set in the first reply by a node that understands `range`. Older nodes ignore it and read the entire table.
-    #[prost(bool, tag = "4")]
-    pub supports_range: bool,
-    /// The GTIDs that the replica's server may have received before its feed was paused.
-    #[prost(bytes = "bytes", tag = "5")]
-    pub paused_after_gtid_set: ::prost::bytes::Bytes,
-}
-/// The result of comparing a table of the receiving replica with the primary.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct VerdictRequest {
-    #[prost(string, tag = "1")]
-    pub table: ::prost::alloc::string::String,
-    /// A description of the mismatch. Empty if the table matches.
-    #[prost(string, tag = "2")]
-    pub wrong: ::prost::alloc::string::String,
-    /// Whether the replica's data must be replaced by a clone.
-    #[prost(bool, tag = "40")]
-    pub must_clone: bool,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct VerdictReply {}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HistoryRequest {
     /// Whether the node first collects the events that it has missed from its peers. Otherwise the
     /// reply has only the events that peers collect.
@@ -1807,6 +1725,173 @@ pub struct HistoryEntry {
     pub write_pause_ms: ::core::option::Option<u64>,
     #[prost(bool, tag = "9")]
     pub is_estimated: bool,
+}
+/// The identity of the sender of an admin request.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OrderedBy {
+    /// The user name and host name as reported by the CLI. They are not verified.
+    #[prost(string, tag = "1")]
+    pub user: ::prost::alloc::string::String,
+    /// The common name of the client's certificate. The node that receives the request fills in this
+    /// field and `address` before it forwards the request. Values from a sender that is not a node are
+    /// ignored.
+    #[prost(string, tag = "2")]
+    pub certificate: ::prost::alloc::string::String,
+    /// The client's IP address.
+    #[prost(string, tag = "3")]
+    pub address: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VerifyRequest {}
+/// The result of comparing one table of one replica with the primary.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VerifyReply {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    /// The table name. Empty if none of the replica's tables could be compared.
+    #[prost(string, tag = "2")]
+    pub table: ::prost::alloc::string::String,
+    #[prost(bool, tag = "3")]
+    pub compared: bool,
+    /// A description of the mismatch, or the reason why the table was not compared. Empty if the table
+    /// matches.
+    #[prost(string, tag = "4")]
+    pub wrong: ::prost::alloc::string::String,
+    /// The estimated size of the tables that the primary has read so far, including this one.
+    #[prost(uint64, tag = "5")]
+    pub done_bytes: u64,
+    /// The estimated size of all tables. 0 if it is unknown, or if the primary or the node that
+    /// forwards its replies runs an older version.
+    #[prost(uint64, tag = "6")]
+    pub total_bytes: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChecksumTableRequest {
+    /// `ChecksumAtPosition` takes an empty schema as a request for the server's definitions.
+    #[prost(string, tag = "1")]
+    pub schema: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub table: ::prost::alloc::string::String,
+    /// The replica's snapshot must contain at least these GTIDs.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub executed_gtid_set: ::prost::bytes::Bytes,
+    /// The current epoch. The snapshot must not contain transactions of a later epoch.
+    #[prost(message, optional, tag = "4")]
+    pub epoch: ::core::option::Option<LogId>,
+    /// The `@@version` of the primary's mysqld.
+    #[prost(string, tag = "5")]
+    pub server_version: ::prost::alloc::string::String,
+    /// Compare only these rows. Unset for a comparison of the entire table.
+    #[prost(message, optional, tag = "6")]
+    pub range: ::core::option::Option<KeyRange>,
+}
+/// A range of primary key values. A bound has one value for each leading key column, as the hexadecimal digits of its
+/// text. A bound without values is open.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyRange {
+    /// Exclusive.
+    #[prost(string, repeated, tag = "1")]
+    pub after: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Inclusive.
+    #[prost(string, repeated, tag = "2")]
+    pub up_to: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChecksumTableReply {
+    /// The checksum of the rows. Empty while it is still being computed.
+    #[prost(string, tag = "1")]
+    pub checksum: ::prost::alloc::string::String,
+    /// Whether the table does not exist on the replica. No further reply follows.
+    #[prost(bool, tag = "2")]
+    pub missing: bool,
+    /// Identifies the stopwords that the table's full-text indexes use. Empty if the table has no such
+    /// index, or if they are unknown.
+    #[prost(string, tag = "3")]
+    pub stop_words: ::prost::alloc::string::String,
+    /// Set in the first reply by a node that understands `range`. Older nodes ignore it and read the entire table.
+    #[prost(bool, tag = "4")]
+    pub supports_range: bool,
+    /// The GTIDs that the replica's server may have received before its feed was paused.
+    #[prost(bytes = "bytes", tag = "5")]
+    pub paused_after_gtid_set: ::prost::bytes::Bytes,
+    /// A part of the server's definitions. The last reply has none, and its `checksum` is the
+    /// `@@version` of the replica's mysqld.
+    #[prost(message, repeated, tag = "6")]
+    pub definitions: ::prost::alloc::vec::Vec<DefinitionChecksum>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DefinitionChecksum {
+    /// The kind and name of the object, such as `view app.v`.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub checksum: u64,
+}
+/// The result of comparing a table of the receiving replica with the primary.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VerdictRequest {
+    /// The name of the table or definition.
+    #[prost(string, tag = "1")]
+    pub table: ::prost::alloc::string::String,
+    /// A description of the mismatch. Empty if the table matches.
+    #[prost(string, tag = "2")]
+    pub wrong: ::prost::alloc::string::String,
+    /// The epoch of the comparison. A replica removes no mark for a result without one.
+    #[prost(message, optional, tag = "3")]
+    pub epoch: ::core::option::Option<LogId>,
+    /// Whether `table` names a definition, not the rows of a table. An empty name then stands for all
+    /// definitions, which match.
+    #[prost(bool, tag = "4")]
+    pub is_definition: bool,
+    /// Whether the replica's data must be replaced by a clone.
+    #[prost(bool, tag = "40")]
+    pub must_clone: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VerdictReply {}
+/// What a node has stored about the differences between its server and the primary.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DataMarks {
+    /// At most 100 marks, the contested ones first.
+    #[prost(message, repeated, tag = "1")]
+    pub marks: ::prost::alloc::vec::Vec<DataMark>,
+    /// The server has been the primary, and not all of its data has been found equal since.
+    #[prost(bool, tag = "2")]
+    pub has_unconfirmed_data: bool,
+    /// In the current epoch, an operator has chosen to replace this server's data.
+    #[prost(bool, tag = "3")]
+    pub is_given_up: bool,
+}
+/// A table or definition in which a replica differs from the primary.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DataMark {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(bool, tag = "2")]
+    pub is_definition: bool,
+    /// The difference may date from the server's own time as the primary.
+    #[prost(bool, tag = "3")]
+    pub is_contested: bool,
+    /// The server has already been cloned because of this name.
+    #[prost(bool, tag = "4")]
+    pub was_cloned: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeepDataRequest {
+    /// The node whose data all servers are to have.
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    #[prost(message, optional, tag = "2")]
+    pub by: ::core::option::Option<OrderedBy>,
+    /// Set by the leader, to make the receiver record the choice for its own server.
+    #[prost(bool, tag = "3")]
+    pub is_from_leader: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeepDataReply {
+    /// The nodes that did not record the choice, so that their data is still protected.
+    #[prost(uint64, repeated, tag = "1")]
+    pub unreachable: ::prost::alloc::vec::Vec<u64>,
 }
 /// A standalone proxy that is connected to a node.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2352,6 +2437,9 @@ pub struct NodeStatusReply {
     /// Set by a node that has a cluster's data, but has lost the Raft log that names the cluster.
     #[prost(bool, tag = "74")]
     pub has_orphaned_data: bool,
+    /// Unset by a node that does not record whether its server has been the primary.
+    #[prost(message, optional, tag = "75")]
+    pub data_marks: ::core::option::Option<DataMarks>,
 }
 /// A record of an executed admin request, shared with all nodes for their event timelines.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2369,21 +2457,6 @@ pub struct Order {
     /// A human-readable description of who sent the request.
     #[prost(string, tag = "4")]
     pub by: ::prost::alloc::string::String,
-}
-/// The identity of the sender of an admin request.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct OrderedBy {
-    /// The user name and host name as reported by the CLI. They are not verified.
-    #[prost(string, tag = "1")]
-    pub user: ::prost::alloc::string::String,
-    /// The common name of the client's certificate. The node that receives the request fills in this
-    /// field and `address` before it forwards the request. Values from a sender that is not a node are
-    /// ignored.
-    #[prost(string, tag = "2")]
-    pub certificate: ::prost::alloc::string::String,
-    /// The client's IP address.
-    #[prost(string, tag = "3")]
-    pub address: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SwitchoverRequest {
@@ -3519,6 +3592,28 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("quorate.v1.Admin", "TellVerdict"));
             self.inner.unary(req, path, codec).await
         }
+        /// Makes one server the primary although its data differs, and lets the others be cloned from it.
+        /// Any node forwards the request to the leader.
+        pub async fn keep_data(
+            &mut self,
+            request: impl tonic::IntoRequest<super::KeepDataRequest>,
+        ) -> std::result::Result<tonic::Response<super::KeepDataReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.v1.Admin/KeepData",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("quorate.v1.Admin", "KeepData"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Returns the cluster members as recorded in the Raft log.
         pub async fn members(
             &mut self,
@@ -3868,6 +3963,12 @@ pub mod admin_server {
             &self,
             request: tonic::Request<super::VerdictRequest>,
         ) -> std::result::Result<tonic::Response<super::VerdictReply>, tonic::Status>;
+        /// Makes one server the primary although its data differs, and lets the others be cloned from it.
+        /// Any node forwards the request to the leader.
+        async fn keep_data(
+            &self,
+            request: tonic::Request<super::KeepDataRequest>,
+        ) -> std::result::Result<tonic::Response<super::KeepDataReply>, tonic::Status>;
         /// Returns the cluster members as recorded in the Raft log.
         async fn members(
             &self,
@@ -4751,6 +4852,49 @@ pub mod admin_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = TellVerdictSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.v1.Admin/KeepData" => {
+                    #[allow(non_camel_case_types)]
+                    struct KeepDataSvc<T: Admin>(pub Arc<T>);
+                    impl<T: Admin> tonic::server::UnaryService<super::KeepDataRequest>
+                    for KeepDataSvc<T> {
+                        type Response = super::KeepDataReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::KeepDataRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Admin>::keep_data(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = KeepDataSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

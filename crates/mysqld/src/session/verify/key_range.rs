@@ -7,7 +7,7 @@ use super::{CHECK_QUERY_PREFIX, TableName};
 use crate::session::admin::{AdminSession, AdminSessionError, comma_list, quote_name};
 
 /// Makes `information_schema` list generated invisible primary keys, whatever the server's global setting is.
-const SHOW_GENERATED_KEYS: &str = "SET SESSION time_zone='+00:00' \
+pub(super) const SHOW_GENERATED_KEYS: &str = "SET SESSION time_zone='+00:00' \
     /*!80030 , SESSION show_gipk_in_create_table_and_information_schema=ON */";
 
 /// A range of key values. The default is the entire table.

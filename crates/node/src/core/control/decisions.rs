@@ -60,10 +60,7 @@ impl ClusterViewEvaluator {
         let node = self.context.node();
         let own = view.nodes.get(&node);
         let is_healthy = own.is_some_and(|own| {
-            own.role == Role::Replica
-                && own.healthy
-                && !own.is_stale
-                && own.computed_late.is_empty()
+            own.role == Role::Replica && own.healthy && !own.is_stale && !own.may_differ()
         });
         let raft = self.context.raft_view();
         let is_member = raft.voters.contains(&node) || raft.learners.contains(&node);
@@ -125,8 +122,9 @@ impl ClusterViewEvaluator {
         // A leader without a server must ship its log first. A node that is missing entries could
         // not take over, and the failed transfer would end the term that the repairs need.
         let own = view.nodes.get(&self.context.node());
-        let is_server_down =
-            own.is_some_and(|own| matches!(own.role, Role::Repairing | Role::Cloning));
+        let is_server_down = own.is_some_and(|own| {
+            matches!(own.role, Role::Repairing | Role::Cloning) || own.is_marked()
+        });
         let ships_log =
             self.context.config.witness || (is_server_down && Rule::SuccessorNeedsTheLog.holds());
         let now = Instant::now();

@@ -83,6 +83,8 @@ impl<N: Net, H: Host> RoleStateMachineDriver<N, H> {
         let started = Instant::now();
         let mut view = self.context.consensus().view();
         let mut set_primary = self.context.consensus().last_set_primary();
+        let mut marks = self.context.shared.data_marks.current.subscribe();
+        marks.mark_changed();
         view.mark_changed();
         set_primary.mark_changed();
         let mut last_tick = started;
@@ -96,6 +98,7 @@ impl<N: Net, H: Host> RoleStateMachineDriver<N, H> {
             let next_tick = self.context.clock.timers.round(last_tick, tick);
             let input = tokio::select! {
                 biased;
+                Ok(()) = marks.changed() => RoleInput::Marked(marks.borrow_and_update().prevents_promotion()),
                 Some(input) = inputs.recv() => input,
                 Ok(()) = view.changed() => raft_input(&view.borrow_and_update()),
                 Ok(()) = set_primary.changed() => {

@@ -21,7 +21,7 @@ use quorate_mysqld::{
     remove_orphaned_schema_dirs, wait_until_free,
 };
 use quorate_net::Net;
-use quorate_role::MysqldLifecycleState;
+use quorate_role::{CloneRequiredReason, MysqldLifecycleState};
 use quorate_types::{GtidSet, error_chain};
 use tokio::time::Instant;
 
@@ -29,7 +29,8 @@ use self::isolated_server::TempCloneServerConfig;
 use self::progress::CloneProgressCounter;
 use super::{CloneError, JobAbortReason, JobError, JobRunner};
 use crate::core::leader::clone_permits::GrantedClonePermit;
-use crate::core::server::applier::has_donor;
+use crate::core::mark_file;
+use crate::core::server::applier::{has_donor, log_needs_another_server};
 use crate::core::server::state::MysqldProcessAndSessions;
 
 /// How often the queries on a finished copy are tried before the copy is given up.
@@ -48,6 +49,17 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         state: &mut MysqldProcessAndSessions<N, H>,
     ) -> Result<(), JobError> {
         self.recipient.warn_if_budget_was_too_small();
+        if let Err(error) = self.hooks.divergence.before_clone().await {
+            let warning = format!(
+                "the clone must keep the current data: {}",
+                error_chain(&error)
+            );
+            self.context
+                .shared
+                .clone_warning
+                .send_replace(Some(warning));
+            return Err(CloneError::CannotKeepData(error).into());
+        }
         self.set_progress("requesting a clone permit");
         let permit = tokio::select! {
             biased;
@@ -55,13 +67,18 @@ impl<N: Net, H: Host> JobRunner<N, H> {
             () = self.wait_until_no_donor() => {
                 return Err(JobAbortReason::NoDonor.into());
             }
+            reason = self.wait_until_log_needs_server() => return Err(reason),
         };
         let progress = CloneProgressCounter::default();
         let copied = tokio::select! {
             biased;
             copied = self.replace_data(state, permit, &progress) => copied,
             reason = self.recipient.report_until_revoked(permit, &progress) => Err(reason),
+            reason = self.wait_until_log_needs_server() => Err(reason),
         };
+        if copied.is_ok() {
+            self.hooks.divergence.on_cloned(permit.donor).await;
+        }
         // Whatever the result, stop any temporary mysqld that the clone started.
         clean_up_clone_dirs(&state.host).await?;
         match copied {
@@ -70,6 +87,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
                 self.server.workarounds.clear();
                 Ok(())
             }
+            Err(error @ JobError::Abandoned(_)) => Err(error),
             Err(error) => {
                 self.recipient.on_failure(permit.donor, &error);
                 self.set_progress("");
@@ -94,6 +112,23 @@ impl<N: Net, H: Host> JobRunner<N, H> {
             }
             tokio::time::sleep(DONOR_POLL_INTERVAL).await;
         }
+    }
+
+    /// Returns when a server that is only marked must replicate again, so that the log can be purged.
+    async fn wait_until_log_needs_server(&self) -> JobError {
+        let context = &self.context;
+        let is_marked = matches!(
+            context.phase(),
+            MysqldLifecycleState::MustClone {
+                defect: CloneRequiredReason::Marked,
+                ..
+            }
+        );
+        while !(is_marked && log_needs_another_server(&context.cluster_view())) {
+            tokio::time::sleep(DONOR_POLL_INTERVAL).await;
+        }
+        mark_file::update_in_memory(context, |marks| marks.clone_fills_log = true).await;
+        JobAbortReason::CloneFillsLog.into()
     }
 
     /// Copies the donor's data, verifies the copy, and makes it the data directory. Returns the
@@ -129,7 +164,6 @@ impl<N: Net, H: Host> JobRunner<N, H> {
             return Err(CloneError::PermitInvalid.into());
         }
         state.host.replace_datadir(&cloned).await?;
-        self.hooks.divergence.on_cloned(permit.donor);
         Ok(accepted)
     }
 

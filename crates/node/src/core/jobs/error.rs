@@ -85,6 +85,8 @@ pub(crate) enum JobError {
     UnacceptedAtDemotion(GtidSet),
     #[error("the server executed transactions that were never accepted: {0}")]
     ErrantAtPromotion(GtidSet),
+    #[error("failed to store the server's marks")]
+    MarksNotStored(#[source] io::Error),
     #[error("gtid_executed differs from the accepted set (extra: {extra}; missing: {missing})")]
     ExecutedDiffers { extra: GtidSet, missing: GtidSet },
     #[error("{}", error_chain(.0))]
@@ -130,6 +132,8 @@ pub(crate) enum CloneError {
     /// Wraps any failure of a clone from `donor`.
     #[error("donor node {donor}: {}", error_chain(.cause))]
     FromDonor { donor: NodeId, cause: Box<JobError> },
+    #[error("{}", error_chain(.0))]
+    CannotKeepData(quorate_mysqld::RetainDatadirError),
     #[error("the donor's role changed during the clone")]
     DonorRoleChanged,
     #[error("the Raft leader revoked the clone permit")]
@@ -157,6 +161,10 @@ pub(crate) enum CloneError {
 pub(crate) enum JobAbortReason {
     #[error("no donor is available to clone from, so this server keeps its data")]
     NoDonor,
+    #[error("writes would stop before the clone has finished, so this server keeps its data")]
+    CloneFillsLog,
+    #[error("the server's data differs from that of the last primary")]
+    Marked,
     #[error("cannot apply an accepted transaction: {applier_error}")]
     ApplierBlocked { applier_error: String },
 }

@@ -12,7 +12,8 @@ use tokio::time::timeout;
 
 use super::gtid_recovery::reused_gtids;
 use super::proposer::RaftProposalSubmitter;
-use super::{JobError, JobRunner};
+use super::{JobAbortReason, JobError, JobRunner};
+use crate::core::mark_file;
 use crate::core::runtimes::on_runtime;
 use crate::core::server::state::MysqldProcessAndSessions;
 use crate::core::server::writability::WriteBlocker;
@@ -39,7 +40,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         id: MysqldJobId,
         epoch: Epoch,
     ) -> Result<(), JobError> {
-        self.ensure_epoch_current(epoch)?;
+        self.ensure_promotable(epoch).await?;
         // Nothing is accepted in this epoch before capture proposes, so the set cannot change.
         let accepted = self.context.accepted();
         self.set_progress("waiting for replication to catch up");
@@ -85,7 +86,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         };
         let (capture, (), ()) = tokio::try_join!(
             self.attach_capture(connection, epoch, &accepted, first_number),
-            async { mark_primary(&host, epoch) },
+            self.record_epoch(&host, epoch),
             reload,
         )?;
         tracing::debug!("capture is attached");
@@ -111,6 +112,34 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         state.capture = Some(capture);
         self.enable_writes(state, id, epoch).await?;
         self.set_progress("");
+        self.hand_marks_to_replicas().await
+    }
+
+    /// Waits for a mark that is being stored. No later one is accepted, because the epoch of its comparison has ended.
+    async fn ensure_promotable(&self, epoch: Epoch) -> Result<(), JobError> {
+        self.ensure_epoch_current(epoch)?;
+        match mark_file::update_in_memory(&self.context, |marks| marks.prevents_promotion()).await {
+            true => Err(JobAbortReason::Marked.into()),
+            false => Ok(()),
+        }
+    }
+
+    async fn record_epoch(&self, host: &H, epoch: Epoch) -> Result<(), JobError> {
+        mark_primary(host, epoch)?;
+        mark_file::update_in_memory(&self.context, |marks| marks.set_last_epoch(Some(epoch))).await;
+        Ok(())
+    }
+
+    /// Turns the marks that an operator has overruled into a comparison of the other servers. This is the last step, so
+    /// that a promotion which fails leaves the server marked.
+    async fn hand_marks_to_replicas(&self) -> Result<(), JobError> {
+        let suspects = self.context.shared.data_marks.get().suspects();
+        if !suspects.is_empty() {
+            let pending = &self.context.shared.pending_checks;
+            pending.send_modify(|pending| pending.add_suspects(&suspects));
+            let cleared = mark_file::update(&self.context, |_, marks| marks.clear());
+            cleared.await.map_err(JobError::MarksNotStored)?;
+        }
         Ok(())
     }
 

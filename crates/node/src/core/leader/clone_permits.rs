@@ -90,6 +90,8 @@ enum DonorIneligibleReason {
     OtherSeries { donor: String, recipient: String },
     #[error("reporting transactions that are not known to be accepted")]
     UnacceptedTransactions,
+    #[error("known to differ from the primary")]
+    Marked,
 }
 
 fn describe_obstacles(obstacles: &[(NodeId, DonorIneligibleReason)]) -> String {
@@ -310,10 +312,10 @@ impl ClonePermitManager {
     }
 }
 
-/// Chooses a healthy server of the recipient's series that has no errant transaction.
+/// Chooses a healthy server of the recipient's series that is not marked and has no errant transaction.
 ///
 /// A replica is preferred, to spare the primary. A server whose rows differ is cloned from the primary instead: a copy
-/// of another replica would share that replica's undetected differences, and the two could outvote the primary.
+/// of another replica would share that replica's undetected differences.
 fn choose_donor(view: &ClusterView, request: &ClonePermitRequest) -> Result<NodeId, NoDonorError> {
     let recipient = view.nodes.get(&request.node);
     let prefers_primary = recipient.is_some_and(|node| !node.differs.is_empty());
@@ -321,6 +323,8 @@ fn choose_donor(view: &ClusterView, request: &ClonePermitRequest) -> Result<Node
     for (id, node) in view.nodes.iter().filter(|(id, _)| **id != request.node) {
         let obstacle = if !node.has_fit_server() {
             DonorIneligibleReason::Unfit(node.role)
+        } else if node.is_marked() {
+            DonorIneligibleReason::Marked
         } else if release_series(&node.server_version) != release_series(&request.server_version) {
             DonorIneligibleReason::OtherSeries {
                 donor: node.server_version.clone(),
@@ -405,8 +409,11 @@ mod tests {
         let replica = view.nodes.get_mut(&NodeId(2)).expect("a replica");
         replica.differs.push("app.t".to_owned());
         assert_eq!(choose_donor(&view, &request(&[3])), Ok(NodeId(1)));
-        view.nodes.remove(&NodeId(2));
+        let primary = view.nodes.remove(&NodeId(1)).expect("the primary");
         view.nodes.remove(&NodeId(3));
+        assert!(choose_donor(&view, &request(&[])).is_err());
+        view.nodes.insert(NodeId(1), primary);
+        view.nodes.remove(&NodeId(2));
         assert_eq!(choose_donor(&view, &request(&[])), Ok(NodeId(1)));
     }
 

@@ -131,7 +131,7 @@ impl Drop for Switchover<'_> {
     }
 }
 
-/// Switches over without retrying, for a leader that is about to be removed. Any node may end up as the primary.
+/// Switches over without retrying, and without waiting for a consistency check. Any node may end up as the primary.
 pub(crate) async fn switch_over_once(
     context: &NodeContext,
     to: NodeId,

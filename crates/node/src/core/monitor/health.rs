@@ -50,6 +50,8 @@ pub(crate) struct HealthCheckSample {
     pub(crate) replication: ReplicationStatus,
     /// The feed has an untried workaround for the applier's error.
     pub(crate) has_workaround: bool,
+    /// The server differs from the primary, and may be the one that is right.
+    pub(crate) may_have_only_copy: bool,
     pub(crate) wrong_settings: Option<String>,
     /// Set if the replica received a transaction that it can apply only after a repair.
     pub(crate) repair_event: Option<MysqldHealthEvent>,
@@ -71,6 +73,8 @@ pub(crate) struct HealthAssessment {
     pub(crate) inputs: Vec<RoleInput>,
     /// The fix to apply to replication, so that this server can be a failover candidate again.
     pub(crate) fix: Option<ReplicationRepairAction>,
+    /// The table for whose rows the server keeps its data. Its mark also protects them in a clone for another reason.
+    pub(crate) table_to_mark: Option<String>,
 }
 
 /// An action that gets a replica to replicate again.
@@ -337,6 +341,13 @@ impl HealthEvaluator {
         if stopped_for < APPLIER_ERROR_GRACE {
             return Some(HealthAssessment::unhealthy(error));
         }
+        if observed.may_have_only_copy && !applier::log_needs_another_server(&observed.cluster) {
+            let message = applier::blocked_with_only_copy(error, &observed.cluster);
+            return Some(HealthAssessment {
+                table_to_mark: applier::table_with_other_rows(error).map(str::to_owned),
+                ..HealthAssessment::unhealthy(message)
+            });
+        }
         let delay = match observed.cluster.has_other_candidate(self.node) {
             true => self.clone_limiter.next_delay(now),
             false => Duration::ZERO,
@@ -367,6 +378,7 @@ impl HealthEvaluator {
         };
         if !has_lasted(&mut self.retry_started_at, now, RETRY_TIMEOUT)
             || !applier::has_donor(&observed.cluster, self.node)
+            || observed.may_have_only_copy
         {
             return None;
         }
@@ -415,6 +427,7 @@ mod tests {
                 ..ReplicationStatus::default()
             },
             has_workaround: false,
+            may_have_only_copy: false,
             wrong_settings: None,
             repair_event: None,
             can_catch_up: true,

@@ -27,15 +27,18 @@ use self::offline_mode::OfflineModeTracker;
 use self::slow_response::await_status;
 use crate::core::context::NodeContext;
 use crate::core::leadership::apply_committed;
+use crate::core::mark_file;
 use crate::core::monitor::health::{
     ErrantTransactionCheckError, HealthAssessment, HealthCheckSample, HealthEvaluator,
 };
 use crate::core::monitor::runner::{CheckResult, CheckRun, PeriodicCheck};
+use crate::core::server::applier;
 use crate::core::server::gtid_floor::extend_gtid_file;
 use crate::core::server::stall_detector::StallDetector;
 use crate::core::server::state::{MysqldProcessAndSessions, is_same_process};
 use crate::core::server::watchdog::UNRESPONSIVE;
 use crate::core::server::{ManagedServer, SERVER_RESPONSE_TIMEOUT};
+use crate::core::shared_state::data_marks::MarkKind;
 use crate::core::shared_state::{ServerHealth, set_if_changed};
 
 /// The interval between checks of all the MySQL settings that Quorate depends on.
@@ -172,6 +175,13 @@ impl<N: Net, H: Host> HealthMonitor<N, H> {
         for input in assessment.inputs.drain(..) {
             self.context.notify_control(input).await;
         }
+        if let Some(table) = assessment.table_to_mark.take() {
+            // The status reports a failure, and the next check tries again.
+            let _ = mark_file::update(&self.context, move |_, marks| {
+                marks.insert(&table, MarkKind::Rows)
+            })
+            .await;
+        }
         if let Some(fix) = &assessment.fix {
             self.apply_fix(session, fix, &observed.replication).await?;
         }
@@ -269,8 +279,11 @@ impl<N: Net, H: Host> HealthMonitor<N, H> {
             .then_some(MysqldHealthEvent::StatementFormatNeeded);
         let log = self.context.consensus().accepted_log();
         let (code, error) = (replication.apply_error_code, &replication.apply_error);
+        let may_have_only_copy =
+            applier::may_have_only_copy(&self.context.shared.data_marks.get(), error);
         Ok(HealthCheckSample {
             is_replica,
+            may_have_only_copy,
             has_workaround: self.server.workarounds.has_next(code, error),
             wrong_settings,
             repair_event,

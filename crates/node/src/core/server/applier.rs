@@ -14,6 +14,17 @@ use quorate_replication::parse_failed_gtid;
 use quorate_types::{ClusterView, NodeId, NodeView, Role};
 use tokio::time::Instant;
 
+use crate::core::shared_state::data_marks::{DataMarks, MarkKind};
+
+/// MySQL's errors for a row event that meets other rows than on the primary: a missing row, a duplicate key, and
+/// a violated foreign key.
+const KEY_ERRORS: [&str; 4] = [
+    "Error_code: 1032",
+    "Error_code: 1062",
+    "Error_code: 1451",
+    "Error_code: 1452",
+];
+
 /// The number of clones within [`RATE_LIMIT_WINDOW`] that start without delay. After that, clones are
 /// [`CLONE_INTERVAL`] apart.
 const IMMEDIATE_CLONES: usize = 3;
@@ -68,8 +79,46 @@ pub(crate) fn has_donor(view: &ClusterView, own: NodeId) -> bool {
     };
     let own_series = view.nodes.get(&own).and_then(series);
     view.nodes.iter().any(|(id, node)| {
-        *id != own && node.has_fit_server() && (own_series.is_none() || series(node) == own_series)
+        *id != own
+            && node.has_trusted_server()
+            && (own_series.is_none() || series(node) == own_series)
     })
+}
+
+/// Returns whether writes will soon stop, because too few servers replicate for the log to be purged (protocol 3.9).
+pub(crate) fn log_needs_another_server(view: &ClusterView) -> bool {
+    let voters = || view.nodes.values().filter(|node| !node.learner);
+    let copies = voters().filter(|node| node.has_fit_server()).count();
+    let is_filling = |node: &NodeView| node.log.bytes > node.log.budget_bytes / 3 * 2;
+    copies <= voters().count() / 2 && voters().any(is_filling)
+}
+
+/// Returns the table whose rows differ from the primary's, according to an applier's `error`.
+pub(crate) fn table_with_other_rows(error: &str) -> Option<&str> {
+    let (_, rest) = error.split_once(" event on table ")?;
+    let (table, _) = rest.split_once("; ")?;
+    KEY_ERRORS
+        .iter()
+        .any(|code| error.contains(code))
+        .then_some(table)
+}
+
+/// Returns whether a server whose applier has failed with `error` may have rows that clients saw, and that no other
+/// server has: it has been the primary, and differs in a table that has not been found equal since.
+pub(crate) fn may_have_only_copy(marks: &DataMarks, error: &str) -> bool {
+    let is_unconfirmed = |table| marks.is_unconfirmed(table, MarkKind::Rows);
+    marks.has_contested_mark() || table_with_other_rows(error).is_some_and(is_unconfirmed)
+}
+
+/// The status message of a blocked replica that is not cloned because of [`may_have_only_copy`].
+pub(crate) fn blocked_with_only_copy(error: &str, view: &ClusterView) -> String {
+    let primary = view
+        .primary
+        .map_or("PRIMARY".to_owned(), |id| id.to_string());
+    format!(
+        "cannot apply an accepted transaction: {error}. This server has been the primary, and may have rows that no \
+         other server has. Save them, and then have it cloned with `quorate recover --keep-data {primary}`"
+    )
 }
 
 /// The status message of a blocked replica when no donor is left.

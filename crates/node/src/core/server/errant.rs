@@ -159,7 +159,7 @@ pub(crate) fn append_remedy(
 ) -> String {
     let may_be_donor = |node: &NodeView| match node.role {
         Role::Cloning | Role::Repairing | Role::Down | Role::Witness => false,
-        Role::Replica => node.healthy,
+        Role::Replica => node.has_trusted_server(),
         _ => true,
     };
     let remedy = match phase {
@@ -172,7 +172,9 @@ pub(crate) fn append_remedy(
             CloneRequiredReason::Damaged | CloneRequiredReason::MissingPurged => {
                 "start a node that has a usable server, or restore a backup"
             }
-            CloneRequiredReason::Outdated | CloneRequiredReason::BeingForced => return message,
+            CloneRequiredReason::Marked
+            | CloneRequiredReason::Outdated
+            | CloneRequiredReason::BeingForced => return message,
         },
         _ => return message,
     };

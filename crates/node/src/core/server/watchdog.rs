@@ -225,7 +225,7 @@ async fn wait_for_hang<N: Net, H: Host>(
         );
         let has_successor = context
             .cluster_view()
-            .has_successor(context.node(), TakeoverPurpose::KillStalled);
+            .has_successor(context.node(), TakeoverPurpose::Emergency);
         // On an overloaded machine, mysqld gets as much extra time as the Raft leader.
         let backoff = context.consensus().election_backoff();
         let timeout = kill_timeout(timing, &phase, has_successor) + backoff;

@@ -41,6 +41,8 @@ pub(crate) struct PendingConsistencyChecks {
     unresolved_nodes: BTreeSet<NodeId>,
     /// The node to check first, because a switchover to it is waiting for the result.
     pub(crate) priority_node: Option<NodeId>,
+    /// Whether a replica is marked. A mark names a table, whose rows a rename can move to another name.
+    pub(crate) has_marks: bool,
     /// The log index up to which accepted transactions were scanned for suspect tables. `None`
     /// before the first scan.
     scanned_to: Option<LogIndex>,
@@ -93,15 +95,21 @@ impl PendingConsistencyChecks {
             rows_since_s: recomputed.ddl_time_s.filter(|_| rows),
             definitions_since_s: recomputed.ddl_time_s,
             schemas: recomputed.written_schemas.clone(),
+            ..PossiblyDivergedTables::default()
         };
         let is_suspect = |schema: &String| known.schemas.contains(schema) || schema.is_empty();
-        let suspect_moved =
-            !known.schemas.is_empty() && recomputed.moved_schemas.iter().any(is_suspect);
+        let suspect_moved = self.has_marks
+            || !known.tables.is_empty()
+            || !known.schemas.is_empty() && recomputed.moved_schemas.iter().any(is_suspect);
         if suspect_moved || recomputed.partition_exchanged && known.rows_since_s.is_some() {
             new.schemas.extend(recomputed.moved_schemas.iter().cloned());
         }
         self.new_suspects.merge(&new);
         self.tables_moved |= !recomputed.moved_schemas.is_empty();
+    }
+
+    pub(crate) fn add_suspects(&mut self, suspects: &PossiblyDivergedTables) {
+        self.new_suspects.merge(suspects);
     }
 
     /// Marks all tables as suspect. Used when log entries were purged before they were scanned.

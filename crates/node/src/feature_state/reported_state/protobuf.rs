@@ -2,7 +2,7 @@
 //! because that crate is in a lower layer than these types.
 
 use quorate_mysqld::{
-    GlobalVariableChange, KeyRange, PossiblyDivergedTables, SettingsHistory, SharedSettings,
+    GlobalVariableChange, PossiblyDivergedTables, SettingsHistory, SharedSettings,
     StatementSessionVariables, TableName,
 };
 use quorate_wire::v1;
@@ -103,6 +103,8 @@ fn encode_suspects(suspects: PossiblyDivergedTables) -> v1::SuspectTables {
         rows_since_s: suspects.rows_since_s,
         definitions_since_s: suspects.definitions_since_s,
         schemas: suspects.schemas.into_iter().collect(),
+        tables: suspects.tables.into_iter().collect(),
+        catalog: suspects.catalog,
     }
 }
 
@@ -111,6 +113,8 @@ fn decode_suspects(suspects: v1::SuspectTables) -> PossiblyDivergedTables {
         rows_since_s: suspects.rows_since_s,
         definitions_since_s: suspects.definitions_since_s,
         schemas: suspects.schemas.into_iter().collect(),
+        tables: suspects.tables.into_iter().collect(),
+        catalog: suspects.catalog,
     }
 }
 
@@ -122,38 +126,24 @@ fn encode_checkpoint(checkpoint: ConsistencyCheckCheckpoint) -> v1::BackgroundCh
         is_table_in_doubt: cursor.is_table_in_doubt,
         is_incomplete: cursor.is_incomplete,
     };
-    let mismatch = |(name, range): (TableName, KeyRange)| v1::MismatchedRange {
-        schema: name.schema,
-        table: name.table,
-        after: range.after,
-        up_to: range.up_to,
-    };
     v1::BackgroundCheck {
         pass_started_ms: checkpoint.pass_started_ms,
         last_complete_ms: checkpoint.last_complete_ms,
         position: checkpoint.position.map(position),
-        mismatch: checkpoint.mismatch.map(mismatch),
-        actions_ms: checkpoint.actions_ms,
+        ..v1::BackgroundCheck::default()
     }
 }
 
 fn decode_checkpoint(check: v1::BackgroundCheck) -> ConsistencyCheckCheckpoint {
-    let name = |schema, table| TableName { schema, table };
     let position = |cursor: v1::CheckCursor| ConsistencyCheckCursor {
-        table: name(cursor.schema, cursor.table),
+        table: TableName::new(&cursor.schema, &cursor.table),
         after: cursor.after,
         is_table_in_doubt: cursor.is_table_in_doubt,
         is_incomplete: cursor.is_incomplete,
-    };
-    let mismatch = |range: v1::MismatchedRange| {
-        let (after, up_to) = (range.after, range.up_to);
-        (name(range.schema, range.table), KeyRange { after, up_to })
     };
     ConsistencyCheckCheckpoint {
         pass_started_ms: check.pass_started_ms,
         last_complete_ms: check.last_complete_ms,
         position: check.position.map(position),
-        mismatch: check.mismatch.map(mismatch),
-        actions_ms: check.actions_ms,
     }
 }

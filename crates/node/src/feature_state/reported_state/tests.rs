@@ -1,7 +1,7 @@
 //! Tests of the reported state between current nodes, and in both directions with released nodes.
 
 use quorate_mysqld::{
-    GlobalVariableChange, KeyRange, PossiblyDivergedTables, StatementSessionVariables, TableName,
+    GlobalVariableChange, PossiblyDivergedTables, StatementSessionVariables, TableName,
     is_shared_setting,
 };
 use quorate_wire::v1::{Fact, Node};
@@ -60,11 +60,13 @@ fn history() -> SettingsHistory {
 fn state() -> ReportedState {
     ReportedState {
         history: Some(Arc::new(history())),
+        marks: None,
         checks: Some(ConsistencyChecksSnapshot {
             open: PossiblyDivergedTables {
                 rows_since_s: Some(0),
                 definitions_since_s: None,
                 schemas: [String::new(), "app".to_owned()].into(),
+                ..PossiblyDivergedTables::default()
             },
             looked_to: Some(0),
             compared: [(3, "a-1-1".to_owned())].into(),
@@ -85,10 +87,6 @@ fn checkpoint() -> ConsistencyCheckCheckpoint {
         schema: "app".to_owned(),
         table: table.to_owned(),
     };
-    let range = KeyRange {
-        after: vec!["31".to_owned()],
-        up_to: vec!["39".to_owned()],
-    };
     ConsistencyCheckCheckpoint {
         pass_started_ms: 20,
         last_complete_ms: 10,
@@ -98,8 +96,6 @@ fn checkpoint() -> ConsistencyCheckCheckpoint {
             is_table_in_doubt: true,
             is_incomplete: false,
         }),
-        mismatch: Some((name("items"), range)),
-        actions_ms: vec![15, 25],
     }
 }
 
@@ -136,6 +132,7 @@ fn typed_fields_round_trip_and_take_precedence() {
         history: Some(Arc::default()),
         checks: Some(ConsistencyChecksSnapshot::default()),
         late: Some(TablesToVerifyAfterCatchUp::default()),
+        marks: Some(DataMarks::default()),
     };
     let other_documents = [
         (HISTORY_KEY, r#"{"now": {"TZ": "CET"}, "changes": []}"#),

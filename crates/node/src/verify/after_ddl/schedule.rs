@@ -1,4 +1,4 @@
-//! Decides which replicas the check after DDL compares or clones next. Does no I/O.
+//! Decides which replicas the check after DDL compares next. Does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,42 +11,37 @@ use crate::core::shared_state::pending_checks::{
     PendingConsistencyChecks, TablesToVerifyAfterCatchUp,
 };
 use crate::feature_state::reported_state::PeerStates;
+use crate::verify::results::TableComparison;
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a replica that is being cloned may delay the checks and clones of the other replicas.
-const CLONE_WAIT_MAX: Duration = Duration::from_secs(600);
 /// The upper limit of the exponential backoff after comparisons in which no replica matched.
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// After each comparison, the check pauses for this multiple of the time that the comparison took.
 const COOLDOWN_FACTOR: u32 = 4;
 /// The longest pause before a returning replica is compared. It is not zero, because a replica may return repeatedly.
 const COOLDOWN_AFTER_RETURN_MAX: Duration = Duration::from_secs(10);
-/// The maximum number of times that a replica is cloned for one statement. If it still differs, an
-/// operator must investigate.
-pub(super) const CLONES_MAX: u32 = 3;
-
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Step {
-    Wait,
-    Compare(Vec<NodeId>),
-    Clone(NodeId, TableMismatch),
-}
-
-/// The first table that differed on a replica, and a description of the difference.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct TableMismatch {
-    pub(super) table: String,
-    pub(super) difference: String,
-}
 
 /// The result of comparing all suspect tables on a set of replicas.
 #[derive(Default)]
-pub(super) struct ReplicaComparisonSummary {
-    /// The replicas on which every suspect table matched the primary's.
-    pub(super) equal: BTreeSet<NodeId>,
-    pub(super) mismatches: BTreeMap<NodeId, TableMismatch>,
+pub(in crate::verify) struct ReplicaComparisonSummary {
+    /// The replicas on which every suspect table was compared.
+    pub(super) compared: BTreeSet<NodeId>,
+    pub(super) differing: BTreeSet<NodeId>,
     /// Replicas that were skipped from some table on, because they had failed or fallen behind.
     pub(super) became_unavailable: BTreeSet<NodeId>,
+}
+
+impl ReplicaComparisonSummary {
+    pub(super) fn record_differences(&mut self, outcomes: &[TableComparison]) {
+        let differing = outcomes
+            .iter()
+            .filter(|outcome| outcome.result.difference().is_some());
+        self.differing.extend(differing.map(|outcome| outcome.node));
+    }
+
+    pub(in crate::verify) fn is_equal(&self, node: NodeId) -> bool {
+        self.compared.contains(&node) && !self.differing.contains(&node)
+    }
 }
 
 /// The state of the check after DDL, which the primary keeps for one epoch.
@@ -58,14 +53,6 @@ pub(super) struct PostDdlCheckState {
     /// For each replica, the suspects that it reported after computing them while catching up with
     /// the log.
     late: BTreeMap<NodeId, TablesToVerifyAfterCatchUp>,
-    /// The replicas that are known to differ. They are cloned one at a time.
-    mismatches: BTreeMap<NodeId, TableMismatch>,
-    /// For each replica, the number of clones that it has started on request.
-    clones: BTreeMap<NodeId, u32>,
-    /// The replicas that were asked to clone and have not started. They may have declined.
-    requested: BTreeSet<NodeId>,
-    /// The replica that was most recently asked to clone, and the time of the request.
-    last_clone: Option<(NodeId, Instant)>,
     /// The number of consecutive comparisons in which no replica matched.
     failed_rounds: u32,
     /// The end of the retry backoff. New suspects cancel the backoff.
@@ -103,13 +90,10 @@ impl PostDdlCheckState {
         own: NodeId,
         peers: &PeerStates,
     ) {
-        self.count_started_clones(view);
         let others = other_servers(view, own);
-        self.mismatches.retain(|id, _| others.contains_key(id));
         self.unchecked.retain(|id, _| others.contains_key(id));
         let new = pending.take_new();
         if new.is_some() {
-            self.clones.clear();
             self.cancel_backoff();
         }
         for (id, node) in others {
@@ -132,36 +116,15 @@ impl PostDdlCheckState {
             }
         }
         self.publish(pending);
-        self.update_available(available_replicas(view));
+        self.update_available(unmarked_replicas(view));
     }
 
-    /// Returns the next step. A mismatch is returned only once, until a comparison finds it again.
-    pub(super) fn next_step(&mut self, view: &ClusterView, priority: Option<NodeId>) -> Step {
-        let ready = comparable_replicas(&self.unchecked, view);
-        if let Some((id, since)) = &self.last_clone
-            && self.unchecked.contains_key(id)
-            && !ready.contains(id)
-            && since.elapsed() < CLONE_WAIT_MAX
-        {
-            // The cloned replica is not replicating yet, and a second clone could leave no failover
-            // candidate.
-            return Step::Wait;
-        }
-        // Prefer the replica that a switchover is waiting for, including its comparison after a
-        // clone.
-        let differing = ready
-            .iter()
-            .find(|id| self.mismatches.contains_key(*id))
-            .copied();
-        if let Some(node) = priority.filter(|id| ready.contains(id)).or(differing)
-            && let Some(mismatch) = self.mismatches.remove(&node)
-        {
-            return Step::Clone(node, mismatch);
-        }
+    /// Returns the replicas to compare now.
+    pub(super) fn replicas_to_compare(&self, view: &ClusterView) -> Vec<NodeId> {
         let pause = self.cooldown_until.max(self.backoff_until);
-        match ready.is_empty() || pause.is_some_and(|until| Instant::now() < until) {
-            true => Step::Wait,
-            false => Step::Compare(ready),
+        match pause.is_some_and(|until| Instant::now() < until) {
+            true => Vec::new(),
+            false => comparable_replicas(&self.unchecked, view),
         }
     }
 
@@ -174,10 +137,6 @@ impl PostDdlCheckState {
         all
     }
 
-    pub(super) fn has_mismatches(&self) -> bool {
-        !self.mismatches.is_empty()
-    }
-
     /// Updates the pending checks and the backoff with the result of a comparison.
     pub(super) fn record_comparison(
         &mut self,
@@ -188,50 +147,24 @@ impl PostDdlCheckState {
         // A replica may have failed and returned between two polls.
         let lost = &summary.became_unavailable;
         self.available.retain(|id| !lost.contains(id));
+        let compared = summary.compared.iter();
+        let equal: Vec<_> = compared.filter(|id| summary.is_equal(**id)).collect();
         if !pending.tables_moved() {
-            for id in &summary.equal {
+            for id in equal.iter().copied() {
                 self.unchecked.remove(id);
-                self.clones.remove(id);
-                self.requested.remove(id);
                 if let Some(late) = self.late.remove(id) {
                     pending.set_compared(*id, late);
                 }
             }
             self.publish(pending);
         }
-        self.failed_rounds = match summary.equal.is_empty() {
+        self.failed_rounds = match equal.is_empty() {
             true => self.failed_rounds.saturating_add(1),
             false => 0,
         };
         let backoff = POLL_INTERVAL * 2_u32.pow(self.failed_rounds.min(8));
         self.backoff_until = Some(Instant::now() + backoff.min(BACKOFF_MAX));
         self.cooldown_until = Some(Instant::now() + duration * COOLDOWN_FACTOR);
-        self.mismatches = summary.mismatches;
-    }
-
-    /// Records a request to clone `node`. Returns false if the node has reached [`CLONES_MAX`].
-    pub(super) fn request_clone(&mut self, node: NodeId) -> bool {
-        if self.clones.get(&node) == Some(&CLONES_MAX) {
-            return false;
-        }
-        self.requested.insert(node);
-        self.last_clone = Some((node, Instant::now()));
-        true
-    }
-
-    /// Counts the requested clones that have started. A replica that declines, for example for lack
-    /// of disk space, is compared and asked again after each backoff, without a limit.
-    pub(super) fn count_started_clones(&mut self, view: &ClusterView) {
-        for (id, node) in &view.nodes {
-            if node.role == Role::Cloning && self.requested.remove(id) {
-                *self.clones.entry(*id).or_default() += 1;
-                self.end_pause();
-            }
-        }
-    }
-
-    fn end_pause(&mut self) {
-        (self.cooldown_until, self.backoff_until) = (None, None);
     }
 
     /// Publishes the suspects and replicas that are still unchecked. Other nodes save the suspects,
@@ -279,8 +212,15 @@ fn comparable_replicas(
     if view.nodes.values().any(|node| is_being_replaced(node.role)) {
         return Vec::new();
     }
-    let available = available_replicas(view).into_iter();
+    let available = unmarked_replicas(view).into_iter();
     available.filter(|id| unchecked.contains_key(id)).collect()
+}
+
+/// Returns the available replicas that are not marked. A marked one stays unchecked until its repair.
+fn unmarked_replicas(view: &ClusterView) -> BTreeSet<NodeId> {
+    let mut replicas = available_replicas(view);
+    replicas.retain(|id| !view.nodes[id].is_marked());
+    replicas
 }
 
 /// Returns the replicas that are healthy and not lagging.
@@ -337,31 +277,6 @@ mod tests {
     }
 
     #[test]
-    fn only_started_clones_count_towards_the_limit() {
-        let replica = NodeId(2);
-        let view = |role| cluster([node(Role::Primary, true), node(role, true)]);
-        let later = Some(Instant::now() + BACKOFF_MAX);
-        let mut state = PostDdlCheckState {
-            backoff_until: later,
-            ..PostDdlCheckState::default()
-        };
-        for role in [Role::Replica, Role::Replica, Role::Down, Role::Repairing] {
-            assert!(state.request_clone(replica));
-            state.count_started_clones(&view(role));
-        }
-        assert_eq!(state.backoff_until, later);
-        for _ in 0..CLONES_MAX {
-            assert!(state.request_clone(replica));
-            // A clone counts once, even if it starts late and is seen by several polls.
-            for role in [Role::Replica, Role::Cloning, Role::Cloning] {
-                state.count_started_clones(&view(role));
-            }
-        }
-        assert_eq!(state.backoff_until, None);
-        assert!(!state.request_clone(replica));
-    }
-
-    #[test]
     fn suspects_stay_pending_until_each_replica_is_equal() {
         let view = cluster([
             node(Role::Primary, true),
@@ -380,25 +295,17 @@ mod tests {
         };
         assert_eq!(affected(&pending), [false, true, true, false]);
         let both = vec![NodeId(2), NodeId(3)];
-        assert_eq!(state.next_step(&view, None), Step::Compare(both));
+        assert_eq!(state.replicas_to_compare(&view), both);
 
-        let mismatch = TableMismatch {
-            table: "app.t".to_owned(),
-            difference: "other rows".to_owned(),
-        };
         let summary = ReplicaComparisonSummary {
-            equal: [NodeId(2)].into(),
-            mismatches: [(NodeId(3), mismatch.clone())].into(),
+            compared: both.into_iter().collect(),
+            differing: [NodeId(3)].into(),
             ..ReplicaComparisonSummary::default()
         };
         state.record_comparison(&mut pending, summary, Duration::from_secs(60));
         assert_eq!(affected(&pending), [false, false, true, false]);
-        assert_eq!(
-            state.next_step(&view, None),
-            Step::Clone(NodeId(3), mismatch)
-        );
-        assert_eq!(state.next_step(&view, None), Step::Wait);
-        state.end_pause();
-        assert_eq!(state.next_step(&view, None), Step::Compare(vec![NodeId(3)]));
+        assert_eq!(state.replicas_to_compare(&view), []);
+        (state.cooldown_until, state.backoff_until) = (None, None);
+        assert_eq!(state.replicas_to_compare(&view), [NodeId(3)]);
     }
 }

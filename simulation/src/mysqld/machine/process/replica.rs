@@ -23,7 +23,7 @@ use tokio::time::timeout;
 
 use super::Process;
 use crate::mysqld::binlog::decode_change;
-use crate::mysqld::engine::{Change, UNREPLAYABLE};
+use crate::mysqld::engine::{Change, MISCOMPUTED, UNREPLAYABLE};
 use crate::mysqld::error::{ApplierError, ReplicationReceiveError};
 
 /// Delay before the receiver reconnects, as set by `SOURCE_CONNECT_RETRY`.
@@ -320,6 +320,15 @@ impl Process {
         };
         self.append_to_binlog(&events, gtid, xid, &changes);
         self.commit_in_engine(xid);
+        if let [
+            Change::Alter {
+                key: MISCOMPUTED,
+                value,
+            },
+        ] = changes[..]
+        {
+            self.with_datadir(|dir| dir.engine.registers.insert(MISCOMPUTED, value + 1));
+        }
         self.logged.send_modify(|count| *count += 1);
         self.record_visible(&[gtid]);
         Ok(())
