@@ -2,26 +2,21 @@
 //!
 //! The schema snapshots cannot show this, because replicas disable all events and the random events expire.
 
-use quorate_tests::{Cluster, SqlClient, SqlError, messages};
+use quorate_tests::{SqlClient, SqlError};
 
 /// Two events that never run. One is enabled and one is disabled, and they swap in each round.
 pub(crate) struct DormantEvents {
     enabled: &'static str,
     disabled: &'static str,
-    promotions_without_record: usize,
 }
 
 impl DormantEvents {
-    pub(crate) fn for_round(round: u64, cluster: &Cluster) -> Self {
+    pub(crate) fn for_round(round: u64) -> Self {
         let (enabled, disabled) = match round % 2 {
             0 => ("even", "odd"),
             _ => ("odd", "even"),
         };
-        Self {
-            enabled,
-            disabled,
-            promotions_without_record: count_promotions_without_record(cluster),
-        }
+        Self { enabled, disabled }
     }
 
     pub(crate) async fn set_states(&self, root: &mut SqlClient) -> Result<(), SqlError> {
@@ -39,18 +34,11 @@ impl DormantEvents {
     }
 
     /// Fails unless the primary has the expected states. A new primary may need a moment to restore them.
-    pub(crate) async fn check(
-        &self,
-        root: &mut SqlClient,
-        cluster: &Cluster,
-    ) -> Result<(), SqlError> {
+    pub(crate) async fn check(&self, root: &mut SqlClient) -> Result<(), SqlError> {
         let list = "SELECT event_name FROM information_schema.events \
                     WHERE event_schema = 'dormant' AND status = 'ENABLED'";
         let enabled = root.rows(list).await?.concat();
-        // A primary that has no record of the states enables all events, and reports that.
-        let may_enable_all =
-            count_promotions_without_record(cluster) > self.promotions_without_record;
-        match enabled == [self.enabled] || may_enable_all && enabled.len() == 2 {
+        match enabled == [self.enabled] {
             true => Ok(()),
             false => Err(SqlError::Unknown(format!(
                 "only the event dormant.{} must be enabled, but these are: {enabled:?}",
@@ -58,14 +46,4 @@ impl DormantEvents {
             ))),
         }
     }
-}
-
-fn count_promotions_without_record(cluster: &Cluster) -> usize {
-    let counts = cluster.nodes.values().map(|node| {
-        let log = std::fs::read(node.log()).expect("failed to read the node's log file");
-        String::from_utf8_lossy(&log)
-            .matches(messages::NO_EVENT_RECORD)
-            .count()
-    });
-    counts.sum()
 }

@@ -45,13 +45,13 @@ impl ChaosTest {
         }
         self.retry_on_port(async |sql| workload_set.create_tables(sql).await)
             .await?;
-        let events = DormantEvents::for_round(number, &self.cluster);
+        let events = DormantEvents::for_round(number);
         self.retry_as_root(async |root| events.set_states(root).await)
             .await?;
         let clients = self.start_clients(plan, &mut workload_set);
         let mut checked = self.inject_and_check(plan, &workload_set, clients).await;
         if checked.is_ok() {
-            let check = async |root: &mut SqlClient| events.check(root, &self.cluster).await;
+            let check = async |root: &mut SqlClient| events.check(root).await;
             checked = self.retry_as_root(check).await;
         }
         // The logs often name the cause of another violation, so all are reported together.

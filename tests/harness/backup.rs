@@ -81,11 +81,21 @@ pub struct RestorePoint {
     /// The time of the restore point, in UTC.
     pub time: String,
     rows: Vec<Vec<String>>,
+    /// The status of each scheduled event, in the format of [`EVENT_STATUSES`].
+    pub events: String,
 }
 
+/// Selects the first letter of each event's status, ordered by name, or `?` if it is replica-side disabled.
+pub const EVENT_STATUSES: &str = "SELECT GROUP_CONCAT(IF(STATUS LIKE '%SIDE%', '?', LEFT(STATUS, 1)) \
+                                  ORDER BY EVENT_NAME SEPARATOR '') FROM information_schema.EVENTS";
+
 impl RestorePoint {
-    /// An event that never runs during a test. [`assert_restores`] checks that it is enabled.
+    /// An event that never runs during a test. [`assert_restores`] checks its status.
     pub const EVENT: &str = "CREATE EVENT app.later ON SCHEDULE EVERY 1 YEAR STARTS '2090-01-01' DO DELETE FROM app.written";
+
+    /// An event that would delete the restored rows at once.
+    pub const DISABLED_EVENT: &str =
+        "CREATE EVENT app.never ON SCHEDULE EVERY 1 SECOND DISABLE DO DELETE FROM app.written";
 
     /// Creates `app.parts`, with a column whose values depend on a session setting that the binlog does not record.
     pub async fn create_tables(cluster: &Cluster, primary: NodeId) {
@@ -125,7 +135,13 @@ impl RestorePoint {
             sequence: interval.end - 1,
         };
         println!("{} rows at {time}, {last}", rows.len());
-        Self { last, time, rows }
+        let events = sql.value(EVENT_STATUSES).await.expect("read the events");
+        Self {
+            last,
+            time,
+            rows,
+            events,
+        }
     }
 }
 
@@ -155,11 +171,18 @@ pub async fn assert_restores(binary: &str, backup_dir: &Path, at: &str, expected
         .as_str()
         .expect("the status has no cluster ID");
     assert!(!old_dir.ends_with(id), "the new cluster has the old ID");
-    let query = "SELECT STATUS FROM information_schema.EVENTS";
-    let is_enabled = eventually(TIMEOUT, async || {
-        sql.value(query).await.is_ok_and(|state| state == "ENABLED")
-    });
-    assert!(is_enabled.await, "the event is disabled on the primary");
+    let is_settled = async || {
+        let status = cluster.node(NodeId(1)).http_get("/api/status").await;
+        let is_listed = status.is_some_and(|status| status.contains(r#""kind":"events_disabled""#));
+        let statuses = sql.value(EVENT_STATUSES).await.expect("read the events");
+        statuses == expected.events && is_listed == statuses.contains('?')
+    };
+    assert!(
+        eventually(TIMEOUT, is_settled).await,
+        "{:?}, expected {}",
+        sql.value(EVENT_STATUSES).await,
+        expected.events
+    );
     cluster.stop();
 }
 

@@ -66,7 +66,8 @@ mod sysbench;
 mod writer;
 
 pub use backup::{
-    Archiver, RestorePoint, assert_restores, cluster_backup_dir, wait_until_archived,
+    Archiver, EVENT_STATUSES, RestorePoint, assert_restores, cluster_backup_dir,
+    wait_until_archived,
 };
 pub use certificates::{client_port_tls_config, generate_certs, load_node_tls};
 pub use client_script::ClientScript;

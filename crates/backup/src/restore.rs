@@ -110,6 +110,19 @@ pub async fn run(args: &RestoreArgs) -> anyhow::Result<()> {
     }
     completed.work_dir.finish(&out)?;
     let restored = completed.data;
+    print_next_steps(&out, &restored);
+    let report = RestoreReport {
+        path: out,
+        keyring,
+        backup: completed.backup,
+        restored,
+        duration_ms: elapsed_ms(started),
+    };
+    args.output.print(&report, |_| String::new())?;
+    report.restored.tables.ensure_no_mismatch()
+}
+
+fn print_next_steps(out: &Path, restored: &RestoredDataSummary) {
     eprintln!(
         "Restored the data to {}. Query it with `quorate sql --restored`, and copy rows with `quorate restore-rows`. \
          To bootstrap a cluster from it, it must be mysql/ in the `dir` \
@@ -123,15 +136,13 @@ pub async fn run(args: &RestoreArgs) -> anyhow::Result<()> {
             restored.mysqld_options
         );
     }
-    let report = RestoreReport {
-        path: out,
-        keyring,
-        backup: completed.backup,
-        restored,
-        duration_ms: elapsed_ms(started),
-    };
-    args.output.print(&report, |_| String::new())?;
-    report.restored.tables.ensure_no_mismatch()
+    if !restored.unknown_events.is_empty() {
+        eprintln!(
+            "These scheduled events will stay disabled, because the backup does not have their status: {}; {}",
+            restored.unknown_events.join(", "),
+            quorate_mysqld::UNKNOWN_EVENTS_ADVICE
+        );
+    }
 }
 
 /// Returns the new file next to `out` that receives the keyring, if the restore uses one.

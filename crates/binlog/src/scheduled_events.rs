@@ -12,12 +12,12 @@ use crate::view_ddl::standalone_statement;
 /// A schema and an event's name, in lowercase.
 type EventName = (String, String);
 
-/// Whether each scheduled event is enabled.
+/// Whether each scheduled event is enabled. `None` is an event that exists, but whose status is unknown.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct EventStatuses(BTreeMap<EventName, bool>);
+pub struct EventStatuses(BTreeMap<EventName, Option<bool>>);
 
 impl EventStatuses {
-    pub fn set(&mut self, schema: &str, name: &str, is_enabled: bool) {
+    pub fn set(&mut self, schema: &str, name: &str, is_enabled: Option<bool>) {
         self.0
             .insert(lowercase(schema.as_bytes(), name.as_bytes()), is_enabled);
     }
@@ -27,6 +27,13 @@ impl EventStatuses {
         self.0
             .get(&lowercase(schema.as_bytes(), name.as_bytes()))
             .copied()
+            .flatten()
+    }
+
+    /// Returns the schema, the name and the status of each event.
+    pub fn iter(&self) -> impl Iterator<Item = (&str, &str, Option<bool>)> {
+        let each = self.0.iter();
+        each.map(|((schema, name), status)| (schema.as_str(), name.as_str(), *status))
     }
 
     /// Applies a transaction with checksums, or the start of a large one. Applying the same
@@ -64,10 +71,11 @@ impl EventStatuses {
         let (new_name, status) = parse_clauses(rest, schema);
         match kind {
             // With `IF NOT EXISTS`, the statement is logged even if it did nothing.
-            StatementKind::Create(_) => drop(self.0.entry(name).or_insert(status.unwrap_or(true))),
+            StatementKind::Create(_) => drop(self.0.entry(name).or_insert(status.or(Some(true)))),
             StatementKind::Alter(_) => {
                 let before = self.0.remove(&name);
-                self.0.insert(new_name.unwrap_or(name), status.or(before)?);
+                self.0
+                    .insert(new_name.unwrap_or(name), status.map(Some).or(before)?);
             }
             _ => drop(self.0.remove(&name)),
         }
@@ -136,8 +144,8 @@ mod tests {
     fn after(statements: &[&str]) -> String {
         let gtid: Gtid = "3e11fa47-71ca-11e1-9e33-c80aa9429562:1".parse().unwrap();
         let (builder, mut statuses) = (EventBuilder::new(1), EventStatuses::default());
-        statuses.set("app", "On", true);
-        statuses.set("app", "off", false);
+        statuses.set("app", "On", Some(true));
+        statuses.set("app", "off", Some(false));
         for text in statements {
             let header = [0, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0];
             let body = [&header[..], b"app\0", text.as_bytes()].concat();
@@ -149,7 +157,7 @@ mod tests {
         let each = statuses
             .0
             .iter()
-            .map(|((schema, name), on)| format!("{schema}.{name}={}", u8::from(*on)));
+            .map(|((schema, name), on)| format!("{schema}.{name}={}", u8::from(on.unwrap())));
         each.collect::<Vec<_>>().join(" ")
     }
 

@@ -84,6 +84,8 @@ pub enum DatadirStateFile {
     SyncedGtids,
     /// Exists once `gtid_executed` has shrunk, and has the last known value from before that.
     LostGtids,
+    /// The record of the scheduled events in a restored or copied directory, as JSON.
+    ScheduledEvents,
 }
 
 impl DatadirStateFile {
@@ -96,6 +98,7 @@ impl DatadirStateFile {
             Self::NewBinlog => "quorate.new-binlog",
             Self::SyncedGtids => "quorate.synced-gtids",
             Self::LostGtids => "quorate.lost-gtids",
+            Self::ScheduledEvents => "quorate.events",
         }
     }
 }

@@ -91,6 +91,7 @@ pub use session::client_accounts::{ClientAccount, ClientHost, UserAccounts};
 pub use session::clone::{CloneProgress, OrphanedSchemaCleanupError, remove_orphaned_schema_dirs};
 pub use session::configuration::ServerConfiguration;
 pub use session::disk_waits::DiskWaits;
+pub use session::event_history::{EventHistory, EventRecord, RecordedEvent, UNKNOWN_EVENTS_ADVICE};
 pub use session::events::{ScheduledEvent, disabled_on_replica};
 pub use session::external_source::{SourceAddress, SourceConnectError};
 pub use session::initial_accounts::{InitialAccounts, InitializationMarker};

@@ -21,6 +21,7 @@ pub(crate) mod configuration;
 pub(crate) mod cutover;
 pub(crate) mod disk_waits;
 pub(crate) mod encryption;
+pub(crate) mod event_history;
 pub(crate) mod events;
 pub(crate) mod external_source;
 pub(crate) mod filters;

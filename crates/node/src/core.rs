@@ -11,6 +11,7 @@
 
 pub(crate) mod context;
 pub(crate) mod control;
+pub(crate) mod event_record;
 pub(crate) mod handles;
 pub(crate) mod hooks;
 pub(crate) mod identity;

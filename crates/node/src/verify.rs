@@ -38,6 +38,7 @@ mod retained_data;
 mod snapshot;
 mod table_compare;
 mod throttle;
+mod unlogged;
 mod verdict;
 
 use std::sync::Arc;
@@ -79,10 +80,10 @@ const RETRYABLE_DURATION_MAX: Duration = Duration::from_secs(10);
 const TABLE_RETRY_DELAY: Duration = Duration::from_millis(500);
 const ROLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const REPLY_QUEUE_CAPACITY: usize = 16;
-/// The maximum number of concurrent snapshots that other nodes may hold on this node's mysqld: one
-/// for the background check, one for its marks, one for another comparison, and one of each kind that is still being
+/// The maximum number of concurrent snapshots that other nodes may hold on this node's mysqld: two
+/// for the background checks, one for its marks, one for another comparison, and one of each kind that is still being
 /// released.
-const REMOTE_SNAPSHOTS_MAX: usize = 6;
+const REMOTE_SNAPSHOTS_MAX: usize = 8;
 
 pub(crate) type VerifyResult = Result<VerifyReply, Status>;
 pub(crate) type ChecksumResult = Result<ChecksumTableReply, Status>;
@@ -175,8 +176,8 @@ impl ConsistencyChecker {
         tasks.spawn(checker.clone().compare_after_ddl(saved));
         tasks.spawn(checker.clone().repair_marked_replicas());
         tasks.spawn(retained_data::expire(context.clone()));
+        tasks.spawn(checker.clone().check_in_background());
         if !context.config.verify.every.is_zero() {
-            tasks.spawn(checker.clone().check_in_background());
             tasks.spawn(background::report_pass_age(context.clone()));
         }
         checker

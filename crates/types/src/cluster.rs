@@ -383,6 +383,8 @@ pub struct NodeView {
     /// writes.
     pub following: Option<FollowStatus>,
     pub service: ServiceHealth,
+    /// The position of the node's record of the scheduled events. A promotion needs the log from there on.
+    pub events_recorded: Option<GtidSet>,
 }
 
 /// The progress of an online schema change.

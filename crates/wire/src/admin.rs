@@ -226,6 +226,10 @@ fn node_to_wire(id: NodeId, view: &NodeView, raft: RaftRole) -> v1::Node {
             .map(status_parts::schema_change_to_wire),
         following: view.following.clone().map(Into::into),
         service: Some(status_parts::service_to_wire(&view.service)),
+        events_gtid_set: view
+            .events_recorded
+            .as_ref()
+            .map(|set| set.to_wire().into()),
         raft: v1::RaftRole::from(raft).into(),
         log: retention::log_to_wire(&view.log),
     }
@@ -260,6 +264,11 @@ fn node_from_wire(node: v1::Node) -> Result<(NodeId, NodeView, RaftRole), Decode
             .collect(),
         log: node.log.map(retention::log_from_wire).unwrap_or_default(),
         differs: node.differs,
+        events_recorded: node
+            .events_gtid_set
+            .as_deref()
+            .map(GtidSet::try_from_wire)
+            .transpose()?,
         computed_late: node.computed_late,
         settings: node
             .settings

@@ -286,6 +286,7 @@ fn validation_query(lower: &str) -> Option<StatementResponse> {
         "information_schema.files",
         "information_schema.referential_constraints",
         "information_schema.views",
+        "information_schema.routines",
         "replication_connection_configuration",
         "replication_applier_global_filters",
         "replication_applier_status_by_coordinator",

@@ -33,6 +33,7 @@ async fn restores_to_a_gtid() {
     let setup = [
         RowWriter::CREATE_TABLE,
         RestorePoint::EVENT,
+        RestorePoint::DISABLED_EVENT,
         &insert(1, "backup"),
     ];
     sql.run_all(&setup).await;

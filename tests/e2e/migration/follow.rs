@@ -72,8 +72,6 @@ async fn writes_move_into_the_cluster_and_back() {
     let port = cluster.read_write_ports()[0];
     switch_without_faults(&dir, &writer, SWITCH_TO_CLUSTER, (server.port, port)).await;
     switch_without_faults(&dir, &writer, SWITCH_TO_SERVER, (port, server.port)).await;
-    // Drop the disabled event, because a failover enables all events.
-    server.run("DROP EVENT app.never").await;
     for (args, port) in [
         (SWITCH_TO_CLUSTER, cluster.read_write_ports()[0]),
         (SWITCH_TO_SERVER, server.port),

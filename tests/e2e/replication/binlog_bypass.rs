@@ -114,7 +114,49 @@ async fn ports_acknowledge_no_unlogged_write() {
     assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
     check_status_reports_the_socket(&cluster, primary).await;
     check_mysql_tools(&mut root, entry.read_write).await;
+    check_short_session(&cluster, primary).await;
     cluster.stop();
+}
+
+/// The node relies on undocumented behaviour of `variables_info`, so this runs on every series of MySQL.
+async fn check_short_session(cluster: &Cluster, primary: NodeId) {
+    let node = cluster.node(primary);
+    let check = std::process::Command::new(BINARY)
+        .args(["check", "--config"])
+        .arg(node.config())
+        .output();
+    let report =
+        String::from_utf8_lossy(&check.expect("failed to run quorate").stdout).into_owned();
+    assert!(
+        report.contains("procedure app.turn_off") && !report.contains("app.warn"),
+        "{report}"
+    );
+
+    let switchover = [
+        "switchover",
+        "--to",
+        &cluster.others(primary)[0].to_string(),
+    ];
+    // The switchover waits for the comparisons for the earlier sessions.
+    cluster
+        .run_command(primary, &switchover)
+        .await
+        .expect("switch over");
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
+    cluster.wait_until_healthy(TIMEOUT).await;
+    let mut root = cluster.node(primary).root().await;
+    // The node may kill the session after the insert.
+    let _ = root
+        .run(&format!(
+            "SET sql_log_bin = 0; {INSERT}; SET sql_log_bin = 1"
+        ))
+        .await;
+    let refusal = cluster.run_command(primary, &["switchover"]).await;
+    assert!(
+        refusal
+            .expect_err("the replicas are missing a row")
+            .contains("app.t")
+    );
 }
 
 /// Two of MySQL's own tools turn `sql_log_bin` off without changing rows.
@@ -145,6 +187,8 @@ async fn check_visible_ways(port: u16) {
         "SET @@SESSION.SQL_LOG_BIN= 0",
         "PREPARE s FROM 'SET sql_log_bin = 0'",
         &format!("{padding}; SET sql_log_bin = 0; {INSERT}; SET sql_log_bin = 1"),
+        "CREATE PROCEDURE p() BEGIN SET sql_log_bin = 0; DELETE FROM t; END",
+        "CREATE EVENT e ON SCHEDULE EVERY 1 DAY DO SET sql_log_bin = 0",
         "SET sql_log_bin = @unset",
         "SET sql_log_bin = @off",
         "SET sql_log_bin = @saved, sql_log_bin = @off",

@@ -161,6 +161,5 @@ pub const MARKER_WRITE_FAILED: &str = "write the marker";
 pub const CERTIFICATES_RELOADED: &str = "reloaded TLS certificates";
 pub const CERTIFICATES_NOT_RELOADED: &str = "failed to reload TLS certificates";
 
-// Scheduled events.
-pub const EVENTS_ENABLED: &str = "enabled the scheduled events";
-pub const NO_EVENT_RECORD: &str = "had no current record of the disabled scheduled events";
+// Switchovers.
+pub const SWITCHOVER_BEFORE_CHECK: &str = "switching over before the consistency check";

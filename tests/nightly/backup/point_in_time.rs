@@ -15,6 +15,12 @@ use crate::BINARY;
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// The maximum lag of the archive while the nodes are reachable.
 const MAX_ARCHIVE_LAG: Duration = Duration::from_secs(3);
+/// Statements that only the archive has.
+const EVENT_CHANGES: [&str; 2] = [
+    "ALTER EVENT app.later DISABLE",
+    "CREATE EVENT app.new ON SCHEDULE AT '2037-01-01' DO DO 0",
+];
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restores_to_a_gtid_and_to_a_timestamp() {
     let binary = BINARY;
@@ -22,8 +28,12 @@ async fn restores_to_a_gtid_and_to_a_timestamp() {
     let mut cluster = Cluster::start("backup", binary, ClusterOptions::default()).await;
     let primary = cluster.wait_for_primary(TIMEOUT).await;
     let mut sql = cluster.node(primary).root().await;
-    sql.run_all(&[RowWriter::CREATE_TABLE, RestorePoint::EVENT])
-        .await;
+    sql.run_all(&[
+        RowWriter::CREATE_TABLE,
+        RestorePoint::EVENT,
+        RestorePoint::DISABLED_EVENT,
+    ])
+    .await;
     let writer = RowWriter::start_throttled(cluster.read_write_ports(), 2);
     let archiver = Archiver::start(binary, &cluster, store.path());
     writer.wait_for_more_than(50, TIMEOUT).await;
@@ -38,9 +48,8 @@ async fn restores_to_a_gtid_and_to_a_timestamp() {
     run_order_dependent_update(&mut sql).await;
     let before = RestorePoint::record(&cluster, primary).await;
     cluster.kill_node(primary).await;
-    let next = cluster
-        .wait_for_primary_among(&cluster.others(primary), TIMEOUT)
-        .await;
+    let others = cluster.others(primary);
+    let next = cluster.wait_for_primary_among(&others, TIMEOUT).await;
     let acknowledged = writer.snapshot().acknowledged.len();
     writer.wait_for_more_than(acknowledged + 50, TIMEOUT).await;
     cluster.node_mut(primary).start(false);
@@ -48,12 +57,16 @@ async fn restores_to_a_gtid_and_to_a_timestamp() {
     // Switch back, so that the transactions of one server UUID appear in separate parts of the
     // archive.
     let switchover = ["switchover", "--to", &primary.to_string()];
-    cluster
-        .run_command(next, &switchover)
-        .await
-        .expect("switch back");
+    let switched = cluster.run_command(next, &switchover).await;
+    switched.expect("switch back");
     let acknowledged = writer.snapshot().acknowledged.len();
     writer.wait_for_more_than(acknowledged + 50, TIMEOUT).await;
+    cluster
+        .node(primary)
+        .root()
+        .await
+        .run_all(&EVENT_CHANGES)
+        .await;
     let after = RestorePoint::record(&cluster, primary).await;
     writer.wait_for_more_than(acknowledged + 100, TIMEOUT).await;
     let outcomes = writer.finish().await;

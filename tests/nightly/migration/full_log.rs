@@ -1,21 +1,23 @@
 //! A cluster that stops following its source while its Raft log is full stays read-only. Once the log has room, it
-//! accepts writes and runs the source's scheduled events.
+//! accepts writes and runs the scheduled events that were enabled on the source.
 
 use std::time::Duration;
 
 use quorate_tests::{
-    CREATE_ADMIN_SQL, Cluster, ClusterOptions, SqlClient, StandaloneServer, eventually, run_follow,
+    CREATE_ADMIN_SQL, Cluster, ClusterOptions, EVENT_STATUSES, SqlClient, StandaloneServer,
+    eventually, run_follow,
 };
 
 use crate::BINARY;
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 const CONFIG: &str = "[retention]\nlog_bytes = 2097152\nlog_age_s = 0\nbudget_bytes = 16777216\n";
-const SOURCE_SQL: [&str; 5] = [
+const SOURCE_SQL: [&str; 6] = [
     "CREATE DATABASE app",
     "USE app",
     "CREATE TABLE bulk (id INT PRIMARY KEY AUTO_INCREMENT, w LONGBLOB)",
     "CREATE EVENT daily ON SCHEDULE EVERY 1 DAY STARTS NOW() + INTERVAL 1 DAY DO DELETE FROM bulk",
+    "CREATE EVENT never ON SCHEDULE EVERY 1 SECOND DISABLE DO DELETE FROM bulk",
     "SET SESSION group_concat_max_len = 1000000",
 ];
 /// Inserts 256 KiB that cannot be compressed.
@@ -60,16 +62,16 @@ async fn following_ends_while_the_log_is_full() {
     take_over.expect("take over");
     let mut root = cluster.node(primary).root().await;
     let mut state = async || {
-        let sql = "SELECT CONCAT(@@super_read_only, ' ', STATUS = 'ENABLED') FROM information_schema.EVENTS";
-        root.value(sql).await.expect(sql)
+        let sql = format!("SELECT CONCAT(@@super_read_only, ' ', ({EVENT_STATUSES}))");
+        root.value(&sql).await.expect(&sql)
     };
-    assert_eq!(state().await, "1 0");
+    assert_eq!(state().await, "1 ?D");
     drop(lockers);
-    eventually(TIMEOUT, async || state().await == "0 1").await;
+    eventually(TIMEOUT, async || state().await == "0 ED").await;
     assert_eq!(
         state().await,
-        "0 1",
-        "the primary must be writable, and its event enabled"
+        "0 ED",
+        "the primary must be writable, and only the first event enabled"
     );
     drop(server);
     cluster.stop();

@@ -60,7 +60,7 @@ async fn restore_across_upgrade(release: Release) {
     writer.wait_for_more_than(20, TIMEOUT).await;
     take_backup(&released, &cluster, &continued);
     create_parts_table(release, &cluster).await;
-    let before_upgrade = record_archived_point(&cluster, &writer, &continued).await;
+    let mut before_upgrade = record_archived_point(&cluster, &writer, &continued).await;
     archiver.stop();
     copy_dir(&continued, &untouched);
     // The next archiver must read these transactions from the Raft log that the release wrote.
@@ -80,13 +80,15 @@ async fn restore_across_upgrade(release: Release) {
         "INSERT INTO app.parts (id) VALUES (3)",
     ])
     .await;
-    let after_upgrade = RestorePoint::record(&cluster, primary).await;
+    let mut after_upgrade = RestorePoint::record(&cluster, primary).await;
     sql.run_all(&["DELETE FROM app.written"]).await;
     wait_until_archived(&cluster, &continued).await;
     archiver.stop();
     assert_only_expected_warnings(&cluster);
     cluster.stop();
 
+    // The release's backup of a replica does not have the status of the event.
+    (before_upgrade.events, after_upgrade.events) = ("?".to_owned(), "?".to_owned());
     println!("restoring to a timestamp from the files as the release left them");
     assert_backup_is_listed(&untouched);
     let timestamp = format!("{} UTC", before_upgrade.time);

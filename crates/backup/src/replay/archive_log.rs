@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quorate_mysqld::EventHistory;
 use quorate_replication::CommittedLog;
 use quorate_types::{
     AcceptedEntry, AcceptedTransaction, BinlogSource, Epoch, GtidSet, LeaderId, LogId, LogIndex,
@@ -59,6 +60,27 @@ impl ArchiveFileRange {
         scan.map_err(std::io::Error::other)?;
         Ok((File::open(&path)?, spans))
     }
+}
+
+/// Applies the transactions in `files` to the status of the scheduled events, apart from those in `known`.
+pub(super) fn replay_event_statuses(
+    history: &mut EventHistory,
+    files: &[ArchiveFileRange],
+    known: &GtidSet,
+) -> std::io::Result<()> {
+    let mut bytes = Vec::new();
+    for planned in files {
+        let (file, spans) = planned
+            .open_and_scan()
+            .or_else(|_| planned.open_and_scan())?;
+        for span in spans.iter().filter(|span| !known.contains(span.gtid)) {
+            let len = usize::try_from(span.end - span.start).unwrap_or(usize::MAX);
+            bytes.resize(len.min(CHUNK_BYTES), 0);
+            file.read_exact_at(&mut bytes, span.start)?;
+            history.apply(&bytes);
+        }
+    }
+    Ok(())
 }
 
 fn encode_index(number: u64, offset: u64) -> LogIndex {

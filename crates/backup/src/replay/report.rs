@@ -18,6 +18,8 @@ pub(crate) struct RestoredDataSummary {
     pub(crate) tables: ChecksumComparison,
     /// Startup options that the servers of the new cluster need, as `name=value`.
     pub(crate) mysqld_options: Vec<String>,
+    /// The scheduled events that stay disabled because their status is unknown.
+    pub(crate) unknown_events: Vec<String>,
     #[serde(skip)]
     pub(super) system_time_zone: Option<String>,
 }
@@ -42,6 +44,7 @@ impl RestoredDataSummary {
             }),
             tables: result.comparison,
             mysqld_options: result.options,
+            unknown_events: result.unknown_events,
         }
     }
 
@@ -66,6 +69,7 @@ impl RestoredDataSummary {
                 inconclusive: 1,
             },
             mysqld_options: vec!["ngram_token_size=3".to_owned()],
+            unknown_events: vec!["`app`.`e`".to_owned()],
         }
     }
 }
@@ -105,6 +109,7 @@ mod tests {
                 "inconclusive": 1,
             },
             "mysqld_options": ["ngram_token_size=3"],
+            "unknown_events": ["`app`.`e`"],
         });
         assert_eq!(json!(RestoredDataSummary::example()), expected);
     }

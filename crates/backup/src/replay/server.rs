@@ -10,11 +10,12 @@ use anyhow::{Context, bail, ensure};
 use quorate_client::output::progress::{ProgressMeter, ProgressTotal, ProgressUnit};
 use quorate_config::Secrets;
 use quorate_mysqld::{
-    AdminSession, CONTROL_USER, FEED_USER, Host, InternalAccountPasswords, LocalMysqldManager,
-    LocalMysqldOptions, MysqlInstallation, MysqldSettings, ReplicaRowFormatRequirement,
-    ReplicationSource, ReplicationStatus, SharedSettings, TIME_ZONE_KEY, TemplateDatadir,
-    TemporaryServer, affects_apply, ensure_stopped, is_shared_setting, remove_orphaned_schema_dirs,
-    startup_options, with_replica_overrides,
+    AdminSession, CONTROL_USER, DatadirStateFile, EventHistory, FEED_USER, Host,
+    InternalAccountPasswords, LocalMysqldManager, LocalMysqldOptions, MysqlInstallation,
+    MysqldSettings, ReplicaRowFormatRequirement, ReplicationSource, ReplicationStatus,
+    ScheduledEvent, SharedSettings, TIME_ZONE_KEY, TemplateDatadir, TemporaryServer, affects_apply,
+    ensure_stopped, is_shared_setting, remove_orphaned_schema_dirs, startup_options,
+    with_replica_overrides,
 };
 use quorate_net::{Endpoint, Net, TokioNet};
 use quorate_replication::{ApplierWorkarounds, BinlogServerOptions, Feed, FeedMetrics};
@@ -24,7 +25,7 @@ use quorate_types::{GtidSet, Secret, Uuid, error_chain};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::archive_log::ArchiveTransactionSource;
+use super::archive_log::{ArchiveTransactionSource, replay_event_statuses};
 use super::compare::{ChecksumComparison, compare_checksums};
 use super::keyring::{ensure_has_keys, with_keyring_advice};
 use super::stages::{BinlogReplayStage, BinlogReplayStages};
@@ -59,6 +60,8 @@ struct RunningMysqld {
     session: AdminSession,
     /// The time zone and options that mysqld was started with. Changing them requires a restart.
     startup_settings: (Option<String>, Vec<String>),
+    /// The scheduled events as they were before this start disabled them.
+    events: Vec<ScheduledEvent>,
 }
 
 impl RunningMysqld {
@@ -79,6 +82,8 @@ pub(crate) struct RestoreResult {
     pub(crate) settings: SharedSettings,
     /// Startup options that the servers of the new cluster need, as `name=value`.
     pub(crate) options: Vec<String>,
+    /// The scheduled events that stay disabled because their status is unknown.
+    pub(crate) unknown_events: Vec<String>,
 }
 
 /// The progress of the replay across all of its stages.
@@ -164,6 +169,7 @@ impl RestoreMysqldController {
         if !manifest.key_ids.is_empty() {
             ensure_has_keys(manifest, &running.session.master_key_ids().await?)?;
         }
+        let initial_events = EventHistory::of_server(&running.events);
         let defaults = running.session.global_variables().await?;
         let initial_gtids = running.session.gtid_executed().await?;
         // A schema that was dropped during the backup leaves an empty directory, which would make a
@@ -196,16 +202,49 @@ impl RestoreMysqldController {
         running.stop().await?;
         // Replayed statements may have changed the passwords of Quorate's accounts. Restart once
         // more, so that the init file resets them and those of the original cluster stop working.
-        let running = self.start(&stages.settings).await?;
+        let mut running = self.start(&stages.settings).await?;
+        let events = std::mem::take(&mut running.events);
         running.stop().await?;
+        let unknown_events =
+            self.record_events(initial_events, manifest, &stages, &events, &executed)?;
         self.host.remove_init_file()?;
         Ok(RestoreResult {
             transactions: executed.difference(&initial_gtids).count(),
             executed,
             comparison,
+            unknown_events,
             options: startup_options(&stages.settings).collect(),
             settings: non_default_settings(stages.settings, &defaults),
         })
+    }
+
+    /// Leaves the status of the restored `events` in the data directory, for the primary of a new cluster. Returns the
+    /// names of those whose status is unknown.
+    fn record_events(
+        &self,
+        mut history: EventHistory,
+        manifest: &BackupManifest,
+        stages: &BinlogReplayStages,
+        events: &[ScheduledEvent],
+        executed: &GtidSet,
+    ) -> anyhow::Result<Vec<String>> {
+        if events.is_empty() {
+            return Ok(Vec::new());
+        }
+        history.last_commit_s = u64::try_from(manifest.ended.timestamp()).unwrap_or_default();
+        history.include(&manifest.scheduled_events.clone().unwrap_or_default());
+        let in_backup = manifest.guaranteed_gtids()?;
+        for stage in &stages.stages {
+            replay_event_statuses(&mut history, &stage.files, &in_backup)
+                .context("failed to read the archive")?;
+        }
+        let record = serde_json::to_string(&history.to_record(executed))?;
+        self.host
+            .write_state_file(DatadirStateFile::ScheduledEvents, Some(&record))?;
+        let unknown = events
+            .iter()
+            .filter(|event| history.would_run(event, history.last_commit_s).is_none());
+        Ok(unknown.map(ScheduledEvent::quoted_name).collect())
     }
 
     /// Applies one stage: sets its settings, then replicates its transactions from the archive.
@@ -268,6 +307,7 @@ impl RestoreMysqldController {
         let mut session = session.context("failed to start mysqld on the copy of the backup")?;
         #[expect(clippy::disallowed_methods, reason = "the server belongs to no node")]
         session.set_writable().await?;
+        let events = session.scheduled_events().await?;
         session.disable_events().await?;
         session.set_read_only(LOCK_WAIT_SECS).await?;
         session.load_tables_for_replay().await?;
@@ -275,6 +315,7 @@ impl RestoreMysqldController {
             server,
             session,
             startup_settings: (zone, startup_options),
+            events,
         })
     }
 

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context, ensure};
 use chrono::{DateTime, Utc};
-use quorate_mysqld::SettingsHistory;
+use quorate_mysqld::{EventRecord, SettingsHistory};
 use quorate_types::GtidSet;
 use serde::{Deserialize, Serialize};
 
@@ -50,6 +50,9 @@ pub(crate) struct BackupManifest {
     /// The master keys that the encrypted data needs, by their IDs in the keyring of `node`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) key_ids: Vec<String>,
+    /// The status of the scheduled events, if it is known.
+    #[serde(default)]
+    pub(crate) scheduled_events: Option<EventRecord>,
     pub(crate) folders: Vec<String>,
     pub(crate) files: Vec<BackupFileEntry>,
 }
@@ -187,6 +190,7 @@ pub(crate) mod tests {
             settings_history: SettingsHistory::default(),
             proof: None,
             key_ids: Vec::new(),
+            scheduled_events: None,
             folders: vec!["app".to_owned()],
             files: files.collect(),
         }

@@ -82,7 +82,8 @@ impl ClusterAdminClient {
             after: self.fetch_status().await?.writer_changes,
             following: writer_to_wire(writer),
             needed_gtid_set: handover.required_gtids.to_wire().into(),
-            disabled_events: handover.disabled_events.clone(),
+            disabled_events: handover.disabled_events.clone().unwrap_or_default(),
+            lists_disabled_events: handover.disabled_events.is_some(),
         };
         self.request(FollowRequest {
             change: Some(change),
@@ -105,6 +106,7 @@ impl ClusterAdminClient {
         Ok(PendingXaAndDisabledEvents {
             may_commit: reply.may_commit,
             disabled_events: reply.disabled_events,
+            unknown_events: reply.unknown_events,
         })
     }
 

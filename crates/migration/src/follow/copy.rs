@@ -12,6 +12,7 @@ use quorate_client::output::size::format_size;
 use quorate_client::output::time::elapsed_ms;
 use quorate_config::Config;
 use quorate_mysqld::AdminSession;
+use quorate_mysqld::EventHistory;
 use quorate_net::TokioNet;
 use quorate_types::GtidSet;
 use tokio::sync::watch;
@@ -109,7 +110,10 @@ async fn copy_to_new_cluster(
         let (server, mut session) = temp.start().await?;
         let zone = temp.named_time_zone.as_deref();
         let copied = copy(args, source, target, &mut session, zone).await?;
-        temp.finish((server, session), &source.binlog()?.login)
+        // The copy's own events are all disabled. Their changes since the snapshot will be replayed on this record.
+        let events = connect(source.sql()?).await?.scheduled_events().await?;
+        let events = EventHistory::of_server(&events).to_record(&session.gtid_executed().await?);
+        temp.finish((server, session), &source.binlog()?.login, &events)
             .await?;
         Ok(copied)
     };

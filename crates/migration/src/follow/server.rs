@@ -8,7 +8,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use quorate_mysql_wire::ConnectOptions;
 use quorate_mysqld::{
     AdminSession, AdminSessionError, ComparisonSessions, ComparisonStep, ComparisonStepResult,
-    ExternalSourceChannelConfig, SOURCE_CHANNEL, Version,
+    ExternalSourceChannelConfig, SOURCE_CHANNEL, ScheduledEvent, Version,
 };
 use quorate_net::{Endpoint, TokioNet};
 use quorate_types::{Gtid, GtidSet, error_chain};
@@ -286,12 +286,21 @@ impl StandaloneServerClient {
             // in between.
             let is_open = scope != OpenTransactionCheckMode::Prepared
                 && session.has_open_writes(kill_sessions).await?;
+            let events = session.scheduled_events().await?;
+            let names = |is_listed: fn(&&ScheduledEvent) -> bool| {
+                events
+                    .iter()
+                    .filter(is_listed)
+                    .map(ScheduledEvent::quoted_name)
+                    .collect()
+            };
             Ok(PendingXaAndDisabledEvents {
                 // Without XA_RECOVER_ADMIN, rely on the other side, which has the same prepared
                 // transactions.
                 may_commit: is_open
                     || has_privilege("XA_RECOVER_ADMIN") && session.has_prepared_xa().await?,
-                disabled_events: session.disabled_events(true).await?,
+                disabled_events: names(|event| !event.is_enabled),
+                unknown_events: names(|event| event.is_replicated),
             })
         })
         .await
@@ -395,7 +404,13 @@ async fn clean_up_after_following(
     session: &mut AdminSession,
     handover: &SwitchoverGtidsAndDisabledEvents,
 ) -> Result<(), AdminSessionError> {
-    session.take_over_events(&handover.disabled_events).await?;
+    if let Some(disabled) = &handover.disabled_events {
+        let now_s = u64::try_from(chrono::Utc::now().timestamp()).unwrap_or_default();
+        let is_to_run = |event: &ScheduledEvent| {
+            Some(!disabled.contains(&event.quoted_name()) && !event.has_finished(now_s, now_s))
+        };
+        session.take_over_events(is_to_run).await?;
+    }
     session.remove_failover_addresses().await
 }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use quorate_client::local_host::server_id_of;
 use quorate_client::output::progress::{ProgressMeter, ProgressTotal, ProgressUnit};
+use quorate_mysqld::UNKNOWN_EVENTS_ADVICE;
 use quorate_mysqld::{ComparisonStep, ComparisonStepResult};
 use quorate_types::{ClusterWriteMode, Gtid, GtidSet, NodeId};
 use tokio::time::{Instant, sleep};
@@ -246,7 +247,19 @@ impl ReplicationEndpoint {
                     .await
             }
         };
-        result.with_context(|| format!("failed to enable writes on {self}"))
+        result.with_context(|| format!("failed to enable writes on {self}"))?;
+        if handover.disabled_events.is_none()
+            && let Ok(pending) = self
+                .fetch_pending_work(OpenTransactionCheckMode::Prepared)
+                .await
+            && !pending.unknown_events.is_empty()
+        {
+            eprintln!(
+                "These scheduled events stay disabled, because their status is unknown: {}; {UNKNOWN_EVENTS_ADVICE}",
+                pending.unknown_events.join(", ")
+            );
+        }
+        Ok(())
     }
 
     /// Undoes [`Self::stop_writes`] after a later step failed with `error`. Returns `error` with

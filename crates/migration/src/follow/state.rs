@@ -50,6 +50,8 @@ pub(super) struct PendingXaAndDisabledEvents {
     /// Whether an XA transaction could still commit even though writes are stopped.
     pub(super) may_commit: bool,
     pub(super) disabled_events: Vec<String>,
+    /// Those of them whose status this side does not know.
+    pub(super) unknown_events: Vec<String>,
 }
 
 /// The state that the side taking over writes receives from the previous writer.
@@ -57,7 +59,8 @@ pub(super) struct PendingXaAndDisabledEvents {
 pub(super) struct SwitchoverGtidsAndDisabledEvents {
     /// Transactions that the side must have executed before it enables writes.
     pub(super) required_gtids: GtidSet,
-    pub(super) disabled_events: Vec<String>,
+    /// `None` if the previous writer was not asked.
+    pub(super) disabled_events: Option<Vec<String>>,
 }
 
 impl From<GtidSet> for SwitchoverGtidsAndDisabledEvents {

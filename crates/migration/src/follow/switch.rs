@@ -417,7 +417,7 @@ async fn drain(
     ensure_still_stopped(&final_state, &source_gtids, args.writes_are_stopped)?;
     Ok(SwitchoverGtidsAndDisabledEvents {
         required_gtids: source_gtids,
-        disabled_events,
+        disabled_events: Some(disabled_events),
     })
 }
 

@@ -9,9 +9,9 @@ use quorate_client::local_host;
 use quorate_config::Config;
 use quorate_mysql_wire::ConnectOptions;
 use quorate_mysqld::{
-    AdminSession, FileLock, Host, INITIAL_SOURCE_FILE, LocalMysqldManager, LocalMysqldOptions,
-    TemporaryServer, default_cache, ensure_stopped, find_or_fetch, prepare_seed_with, replace_file,
-    sync_dir, temporary_socket,
+    AdminSession, DatadirStateFile, EventRecord, FileLock, Host, INITIAL_SOURCE_FILE,
+    LocalMysqldManager, LocalMysqldOptions, TemporaryServer, default_cache, ensure_stopped,
+    find_or_fetch, prepare_seed_with, replace_file, sync_dir, temporary_socket,
 };
 use quorate_net::{Endpoint, TokioNet};
 use quorate_types::{ClusterWriteMode, Secret, SourceLogin};
@@ -162,15 +162,19 @@ impl TempServer {
         Ok(is_resumable)
     }
 
-    /// Shuts the server down cleanly, records `source` in the data directory, and moves that
-    /// directory into place for the node.
+    /// Shuts the server down cleanly, records `source` and `events` in the data directory, and
+    /// moves that directory into place for the node.
     pub(super) async fn finish(
         &self,
         (server, session): RunningServer,
         source: &SourceLogin,
+        events: &EventRecord,
     ) -> anyhow::Result<()> {
         drop(session);
         server.shut_down().await?;
+        let events = serde_json::to_string(events)?;
+        self.host
+            .write_state_file(DatadirStateFile::ScheduledEvents, Some(&events))?;
         let following = writer_to_wire(&ClusterWriteMode::Source(Box::new(source.clone())));
         let following =
             encode_message(&following.expect("only `Writer::Clients` has no wire message"));

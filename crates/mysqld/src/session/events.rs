@@ -1,6 +1,8 @@
 //! Enables and disables scheduled events (`CREATE EVENT`). A replica keeps replicated events
 //! disabled, so a new primary must enable them.
 
+use std::collections::BTreeMap;
+
 use quorate_mysql_wire::Row;
 
 use crate::install::version::Version;
@@ -36,10 +38,17 @@ pub struct ScheduledEvent {
 }
 
 impl ScheduledEvent {
-    /// Returns the name in the form that [`AdminSession::take_over_events`] expects.
     #[must_use]
     pub fn quoted_name(&self) -> String {
         format!("{}.{}", quote_name(&self.schema), quote_name(&self.name))
+    }
+
+    /// MySQL does not log that an event has finished. A one-time event that was due before the primary's last commit has
+    /// started, and one that was due later has committed nothing.
+    #[must_use]
+    pub fn has_finished(&self, last_commit_s: u64, now_s: u64) -> bool {
+        self.execute_at_s.is_some_and(|at| at <= last_commit_s)
+            || self.ends_s.is_some_and(|ends| ends < now_s)
     }
 }
 
@@ -75,43 +84,28 @@ impl AdminSession {
             .collect()
     }
 
-    /// Lists the explicitly disabled events as quoted `schema.name`. Only the server on which an
-    /// event was disabled knows this, because replicas give all events the same status.
-    ///
-    /// With `is_standalone`, for a standalone server, the list also includes replica-side disabled
-    /// events, since no node would enable them there.
-    pub async fn disabled_events(
-        &mut self,
-        is_standalone: bool,
-    ) -> Result<Vec<String>, AdminSessionError> {
-        let status = match is_standalone {
-            true => "<> 'ENABLED'",
-            false => "= 'DISABLED'",
-        };
-        let sql = format!(
-            "SELECT EVENT_SCHEMA, EVENT_NAME FROM information_schema.EVENTS WHERE STATUS {status}"
-        );
-        let result = self.run("list the disabled events", &sql).await?;
-        Ok(result.rows.iter().map(event_name).collect())
-    }
-
-    /// Enables the events that were replicated from another primary, which MySQL would keep disabled
-    /// forever, and explicitly disables those in `disabled`. Returns the number of both. These
+    /// Enables or disables the events that were replicated from another primary, which MySQL would keep disabled
+    /// forever. Those for which `is_to_run` returns `None` stay as they are. Returns the number of the others. These
     /// statements are writes that go through the Raft log.
     pub async fn take_over_events(
         &mut self,
-        disabled: &[String],
+        is_to_run: impl Fn(&ScheduledEvent) -> Option<bool>,
     ) -> Result<usize, AdminSessionError> {
+        let events = self.scheduled_events().await?;
+        let replicated = events.iter().filter(|event| event.is_replicated);
+        let statuses: BTreeMap<_, _> = replicated
+            .filter_map(|event| Some((event.quoted_name(), is_to_run(event)?)))
+            .collect();
         let sql = format!(
             "{SELECT_EVENTS_SQL} WHERE STATUS IN ('REPLICA_SIDE_DISABLED', 'SLAVESIDE_DISABLED')"
         );
-        let result = self.run(LIST_EVENTS_ACTION, &sql).await?;
-        for row in &result.rows {
-            let stays_disabled = disabled.contains(&event_name(row));
-            self.alter_event(row, if stays_disabled { "DISABLE" } else { "ENABLE" })
-                .await?;
+        for row in &self.run(LIST_EVENTS_ACTION, &sql).await?.rows {
+            if let Some(is_enabled) = statuses.get(&event_name(row)) {
+                self.alter_event(row, if *is_enabled { "ENABLE" } else { "DISABLE" })
+                    .await?;
+            }
         }
-        Ok(result.rows.len())
+        Ok(statuses.len())
     }
 
     /// Marks all enabled events as replica-side disabled, so that none runs until this server

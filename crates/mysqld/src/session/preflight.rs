@@ -209,6 +209,7 @@ impl AdminSession {
         let mut findings = self.startup_preflight(enforces_hosts).await?;
         findings.extend(self.check_primary_keys().await?);
         findings.extend(self.check_character_set().await?);
+        findings.extend(self.check_unlogged_programs().await?);
         findings.extend(self.check_external_tablespaces().await?);
         findings.sort();
         Ok(findings)
@@ -249,6 +250,7 @@ impl AdminSession {
         let mut findings = conflicting_plugins(&self.active_plugins().await?);
         findings.extend(self.check_engines().await?);
         findings.extend(self.check_primary_keys().await?);
+        findings.extend(self.check_unlogged_programs().await?);
         let external = self.check_external_tablespaces().await?;
         findings.extend(external.map(|finding| PreflightFinding {
             severity: Severity::Blocking,
@@ -378,6 +380,29 @@ impl AdminSession {
                 ),
                 "before you upgrade MySQL, run ALTER USER … IDENTIFIED WITH caching_sha2_password BY … for each, \
                  or they cannot log in",
+            )
+        }))
+    }
+
+    /// Names the procedures and events that assign `sql_log_bin` anything but a literal that turns it on. MySQL forbids
+    /// that in functions and triggers.
+    async fn check_unlogged_programs(
+        &mut self,
+    ) -> Result<Option<PreflightFinding>, AdminSessionError> {
+        let sql = format!(
+            "SELECT CONCAT(kind, ' ', db, '.', name) FROM (SELECT 'procedure' kind, ROUTINE_SCHEMA db, ROUTINE_NAME name, \
+             ROUTINE_DEFINITION body FROM information_schema.ROUTINES UNION ALL SELECT 'event', EVENT_SCHEMA, EVENT_NAME, \
+             EVENT_DEFINITION FROM information_schema.EVENTS) programs WHERE db NOT IN {SYSTEM_SCHEMAS} \
+             AND REGEXP_LIKE(body, '(?<![^@]@)sql_log_bin`? *:?= *+(?!1|on|true|default)', 'i') ORDER BY 1"
+        );
+        let programs = self
+            .query_name_list("list the programs that set sql_log_bin", &sql)
+            .await?;
+        Ok(programs.map(|programs| {
+            PreflightFinding::new(
+                Severity::Warning,
+                format!("these stored programs may turn sql_log_bin off: {programs}"),
+                "remove that statement. Their writes reach the replicas only by a clone",
             )
         }))
     }

@@ -3,8 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_mysql_wire::Row;
+
 use crate::session::accounts::NODE_USERS;
-use crate::session::admin::{AdminSession, AdminSessionError, comma_list, quote, required_column};
+use crate::session::admin::{
+    AdminSession, AdminSessionError, SYSTEM_SCHEMAS, comma_list, quote, required_column,
+};
+use crate::session::verify::BaseTable;
 
 /// The privileges that allow an account to turn off `sql_log_bin`.
 const SQL_LOG_BIN_PRIVILEGES: &str = "'SUPER', 'SYSTEM_VARIABLES_ADMIN', 'SESSION_VARIABLES_ADMIN'";
@@ -14,7 +19,51 @@ const SQL_LOG_BIN_PRIVILEGES: &str = "'SUPER', 'SYSTEM_VARIABLES_ADMIN', 'SESSIO
 const SYS_CALL_PATTERN: &str = "^CALL (`sys` [.] )?`?(ps_trace_statement_digest|\
     ps_trace_thread|ps_setup_save|ps_setup_reload_saved)`?( [(]|$)";
 
+/// The last assignment to `sql_log_bin` by any session, whatever the value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SqlLogBinAssignment {
+    /// The time in Unix microseconds.
+    pub at_us: u64,
+    /// The session's account, or the definer of a stored program.
+    pub account: String,
+}
+
 impl AdminSession {
+    /// Returns `None` if nobody has assigned the variable since mysqld started. MySQL does not document that it records
+    /// the assignments of sessions, but does so even without the Performance Schema.
+    pub async fn last_sql_log_bin_assignment(
+        &mut self,
+    ) -> Result<Option<SqlLogBinAssignment>, AdminSessionError> {
+        let sql = "SELECT /*+ SET_VAR(time_zone = '+00:00') */ FLOOR(UNIX_TIMESTAMP(SET_TIME) * 1000000), \
+                   CONCAT_WS('@', SET_USER, SET_HOST) FROM performance_schema.variables_info \
+                   WHERE VARIABLE_NAME = 'sql_log_bin' AND SET_TIME IS NOT NULL";
+        let action = "read the last assignment to sql_log_bin";
+        let result = self.run(action, sql).await?;
+        let assignment = |row: &Row| {
+            let [_, account] = row.texts();
+            let at_us = required_column(action, row, 0)?;
+            Ok(SqlLogBinAssignment { at_us, account })
+        };
+        result.rows.first().map(assignment).transpose()
+    }
+
+    /// Lists the tables that have been written or defined since `since_s`, in Unix seconds. A truncated table has no
+    /// time of its last write, so empty ones without a time count too.
+    pub async fn tables_written_since(
+        &mut self,
+        since_s: u64,
+    ) -> Result<Vec<BaseTable>, AdminSessionError> {
+        let action = "list the tables that were recently written";
+        let sql = "SET SESSION information_schema_stats_expiry=0, SESSION time_zone='+00:00'";
+        self.run(action, sql).await?;
+        let sql = format!(
+            "SELECT TABLE_SCHEMA, TABLE_NAME, ENGINE FROM information_schema.TABLES WHERE ENGINE = 'InnoDB' \
+             AND TABLE_SCHEMA NOT IN {SYSTEM_SCHEMAS} AND (CREATE_TIME >= FROM_UNIXTIME({since_s}) \
+             OR IFNULL(UPDATE_TIME >= FROM_UNIXTIME({since_s}), TABLE_ROWS = 0))"
+        );
+        self.collect_rows(action, &sql, BaseTable::from_row).await
+    }
+
     /// Returns whether the Performance Schema is on. Without it, the server lists no session's
     /// variables, and reports no error.
     pub async fn has_performance_schema(&mut self) -> Result<bool, AdminSessionError> {
@@ -40,12 +89,24 @@ impl AdminSession {
     }
 
     /// Kills the sessions of `users` that have `sql_log_bin` turned off, except for a diagnostic
-    /// procedure of MySQL. Returns their accounts.
+    /// procedure of MySQL. Returns their accounts. With `active_s`, it also examines the sessions of all other users
+    /// that have run a statement within that many seconds.
     pub async fn kill_unlogged_sessions(
         &mut self,
         users: &[String],
+        active_s: Option<u64>,
     ) -> Result<Vec<String>, AdminSessionError> {
-        if users.is_empty() {
+        let names = comma_list(users.iter().map(|user| quote(user)));
+        let of_users = (!users.is_empty()).then(|| format!("t.PROCESSLIST_USER IN ({names})"));
+        let active = active_s.map(|seconds| {
+            format!(
+                "t.NAME IN ('thread/sql/one_connection', 'thread/sql/event_worker') AND t.PROCESSLIST_USER NOT IN ({}) \
+                 AND (t.PROCESSLIST_COMMAND <> 'Sleep' OR t.PROCESSLIST_INFO IS NOT NULL OR t.PROCESSLIST_TIME <= {seconds})",
+                comma_list(NODE_USERS.map(quote))
+            )
+        });
+        let threads = Vec::from_iter(of_users.into_iter().chain(active)).join(" OR ");
+        if threads.is_empty() {
             return Ok(Vec::new());
         }
         // Filter the threads first, because the server materializes all variables of each thread
@@ -54,11 +115,10 @@ impl AdminSession {
             "SELECT t.PROCESSLIST_ID, CONCAT(t.PROCESSLIST_USER, '@', t.PROCESSLIST_HOST) \
              FROM performance_schema.threads t STRAIGHT_JOIN performance_schema.variables_by_thread v \
              ON v.THREAD_ID = t.THREAD_ID AND v.VARIABLE_NAME = 'sql_log_bin' \
-             WHERE t.PROCESSLIST_USER IN ({}) AND v.VARIABLE_VALUE = 'OFF' \
+             WHERE ({threads}) AND v.VARIABLE_VALUE = 'OFF' \
              AND IF(t.PROCESSLIST_DB = 'sys', NOT EXISTS (SELECT 1 FROM performance_schema.events_statements_current s \
              WHERE s.THREAD_ID = t.THREAD_ID AND s.END_EVENT_ID IS NULL AND s.NESTING_EVENT_LEVEL = 0 \
-             AND REGEXP_LIKE(s.DIGEST_TEXT, '{SYS_CALL_PATTERN}', 'i')), TRUE)",
-            comma_list(users.iter().map(|user| quote(user)))
+             AND REGEXP_LIKE(s.DIGEST_TEXT, '{SYS_CALL_PATTERN}', 'i')), TRUE)"
         );
         let action = "list the sessions with sql_log_bin=OFF";
         let result = self.run(action, &sql).await?;

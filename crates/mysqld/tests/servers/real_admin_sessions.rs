@@ -220,7 +220,7 @@ async fn run_admin_lifecycle(fixture: &ServerFixture, root: u64) -> TestResult<(
     #[expect(clippy::disallowed_methods, reason = "the server belongs to no node")]
     control.set_writable().await?;
     control.scheduled_events().await?;
-    control.take_over_events(&[]).await?;
+    control.take_over_events(|_| Some(true)).await?;
     control.sync_engine().await?;
     control.set_read_only(1).await?;
     Ok(control.disable_semi_sync_source().await?)

@@ -223,11 +223,11 @@ async fn check_events_keep_definitions(
     ] {
         assert!(before.contains(expected), "{expected} in {before}");
     }
-    let enabled = control.take_over_events(&[]).await;
+    let enabled = control.take_over_events(|_| Some(true)).await;
     assert_eq!(enabled.expect("enable the events"), 3);
     let after = run(control, query).await.scalar();
     assert_eq!(after, Some(before));
-    let enabled = control.take_over_events(&[]).await;
+    let enabled = control.take_over_events(|_| Some(true)).await;
     assert_eq!(enabled.expect("enable the events again"), 0);
 }
 

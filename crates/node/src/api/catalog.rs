@@ -15,7 +15,6 @@ use quorate_wire::v1::{
 use tonic::{Request, Response, Status};
 
 use crate::core::context::NodeContext;
-use crate::core::shared_state::scheduled_events::{EventRecord, RecordedEvent};
 use crate::core::shared_state::stored_programs::ProgramListing;
 use crate::feature_state::FeatureState;
 use crate::rpc::{RpcResult, require_node_caller};
@@ -61,9 +60,11 @@ impl Catalog for CatalogService {
             schema: event.schema,
             name: event.name,
             is_enabled: event.is_enabled,
+            is_unknown: event.is_unknown,
         });
         Ok(Response::new(ScheduledEventsReply {
             executed: record.executed,
+            last_commit_s: record.last_commit_s,
             events: events.collect(),
         }))
     }
@@ -116,23 +117,6 @@ pub(crate) async fn stored_programs_of(
         pending_ddl: list.pending_ddl.into_iter().map(Vec::from).collect(),
     });
     Ok((reply.version, listing))
-}
-
-pub(crate) async fn event_record_of(
-    context: &NodeContext,
-    node: NodeId,
-) -> Result<EventRecord, Status> {
-    let mut client = CatalogClient::new(context.clients.channel(node).ok_or_else(unknown_address)?);
-    let reply = within_timeout(client.scheduled_events(ScheduledEventsRequest {})).await?;
-    let events = reply.events.into_iter().map(|event| RecordedEvent {
-        schema: event.schema,
-        name: event.name,
-        is_enabled: event.is_enabled,
-    });
-    Ok(EventRecord {
-        executed: reply.executed,
-        events: events.collect(),
-    })
 }
 
 pub(crate) async fn configuration_of(

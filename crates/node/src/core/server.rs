@@ -47,7 +47,7 @@ use self::variables::ServerVariables;
 use self::writability::{Writability, WriteState};
 use crate::core::context::NodeContext;
 use crate::core::hooks::BeforeWrites;
-use crate::core::mark_file;
+use crate::core::{event_record, mark_file};
 
 /// The timeout for a request that returns almost immediately unless something is wrong.
 pub(crate) const SERVER_RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -90,6 +90,7 @@ impl<N: Net, H: Host> ManagedServer<N, H> {
         before_writes: Box<dyn BeforeWrites>,
     ) -> Arc<Self> {
         mark_file::load(context, &host);
+        event_record::load_initial(context, &host);
         let connector = ServerConnector::new(&context.config, &context.secrets);
         let variables = ServerVariables::default();
         let probe = LoginProbe::new(net.clone(), connector.clone(), context.secrets.feed.clone());

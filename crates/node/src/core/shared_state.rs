@@ -11,7 +11,6 @@ pub(crate) mod data_marks;
 pub(crate) mod feed_pause;
 pub(crate) mod pending_checks;
 pub(crate) mod proxy_holds;
-pub(crate) mod scheduled_events;
 pub(crate) mod status_refresh;
 pub(crate) mod stored_programs;
 pub(crate) mod unlogged_writes;
@@ -21,10 +20,10 @@ pub(crate) mod warnings;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorate_mysqld::{ExitCause, ServerStalledError, SettingsHistory, SharedSettings};
+use quorate_mysqld::{EventRecord, ExitCause, ServerStalledError, SettingsHistory, SharedSettings};
 use quorate_role::{MysqldLifecycleState, ReplicationRoleStateMachine};
 use quorate_types::{GtidSet, LogRetention, RaftLogStats, Role, ServiceHealth, Uuid};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use self::applier_barrier::PendingApplierSettingsChange;
 use self::data_disk::DataDiskState;
@@ -32,7 +31,6 @@ use self::data_marks::DataMarkStore;
 use self::feed_pause::FeedPauses;
 use self::pending_checks::PendingConsistencyChecks;
 use self::proxy_holds::ProxyHolds;
-use self::scheduled_events::EventRecord;
 use self::status_refresh::StatusRefreshSignal;
 use self::unlogged_writes::UnloggedWriteReport;
 use self::warnings::RaisedWarnings;
@@ -98,9 +96,13 @@ pub(crate) struct NodeStatusChannels {
     /// When the node's last restart of the applier for new settings ended, or will have ended.
     pub(crate) applier_restarted_at: watch::Sender<Option<tokio::time::Instant>>,
     pub(crate) event_record: watch::Sender<Option<EventRecord>>,
+    /// The record that a restore or an initial copy has left in the data directory.
+    pub(super) initial_event_record: watch::Sender<Option<EventRecord>>,
     /// The last epoch in which this node's server has taken over the scheduled events.
     pub(crate) events_epoch: watch::Sender<Option<quorate_types::Epoch>>,
     pub(crate) unlogged_writes: watch::Sender<UnloggedWriteReport>,
+    /// Makes the check for such writes run now.
+    pub(crate) unlogged_check_requested: Notify,
     pub(crate) status_refresh: StatusRefreshSignal,
     /// The transactions that mysqld has executed and synced to disk.
     pub(super) durable: watch::Sender<GtidSet>,
@@ -153,8 +155,10 @@ impl NodeStatusChannels {
             outdated_secrets: watch::Sender::default(),
             applier_restarted_at: watch::Sender::default(),
             event_record: watch::Sender::default(),
+            initial_event_record: watch::Sender::default(),
             events_epoch: watch::Sender::default(),
             unlogged_writes: watch::Sender::default(),
+            unlogged_check_requested: Notify::new(),
             status_refresh: StatusRefreshSignal::default(),
             durable: watch::Sender::default(),
             job_progress: watch::Sender::default(),

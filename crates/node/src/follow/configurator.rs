@@ -87,7 +87,7 @@ pub(super) struct ExternalReplicationConfigurator<'a, N, H: Host> {
     pub(super) channel: ExternalSourceChannelStatus,
     /// Scheduled events that stay disabled when client writes are enabled, from the most recent
     /// request.
-    pub(super) disabled_events: Vec<String>,
+    pub(super) disabled_events: Option<Vec<String>>,
 }
 
 impl<'a, N: Net, H: Host> ExternalReplicationConfigurator<'a, N, H> {
@@ -106,7 +106,7 @@ impl<'a, N: Net, H: Host> ExternalReplicationConfigurator<'a, N, H> {
             configured_for: None,
             started_at: Instant::now(),
             channel: ExternalSourceChannelStatus::default(),
-            disabled_events: Vec::new(),
+            disabled_events: None,
         }
     }
 

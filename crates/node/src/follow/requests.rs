@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_consensus::Consensus;
+use quorate_mysqld::EventHistory;
 use quorate_mysqld::ExternalSourceChannelStatus;
 use quorate_types::{ClusterWriteMode, FollowStatus, Gtid, GtidSet};
 use quorate_wire::v1::{FollowReply, FollowRequest, WriterChange};
@@ -15,6 +16,7 @@ use tonic::Status;
 
 use super::comparison::{ComparisonRunner, open_current_session};
 use crate::core::context::NodeContext;
+use crate::core::event_record::current_history;
 use crate::core::leadership::{LEADER_STEP_TIMEOUT, LeaderHandle};
 use crate::core::server::ServerHandle;
 use crate::core::server::connector::{ServerAccessError, with_timeout};
@@ -31,7 +33,7 @@ pub(super) struct ClusterWriterChangeRequest {
     pub(super) after: u64,
     pub(super) writer: ClusterWriteMode,
     pub(super) required: GtidSet,
-    pub(super) disabled_events: Vec<String>,
+    pub(super) disabled_events: Option<Vec<String>>,
     pub(super) result_tx: oneshot::Sender<Result<(), Status>>,
 }
 
@@ -120,7 +122,9 @@ async fn change_writer(
         after: change.after,
         writer: writer_from_wire(change.following),
         required: required.map_err(invalid)?,
-        disabled_events: change.disabled_events,
+        disabled_events: change
+            .lists_disabled_events
+            .then_some(change.disabled_events),
         result_tx: answer,
     };
     let pending = async {
@@ -185,7 +189,24 @@ async fn query_server(
     // Check in this order, because an open transaction may become a prepared one in between.
     reply.may_commit = is_source && session.has_open_writes(kill_writers).await?
         || session.has_prepared_xa().await?;
-    reply.disabled_events = session.disabled_events(false).await?;
+    let events = session.scheduled_events().await?;
+    // A primary that was promoted while writes were stopped has not taken the events over.
+    let history = match events.iter().any(|event| event.is_replicated) {
+        true => current_history(context).await.unwrap_or_default().0,
+        false => EventHistory::default(),
+    };
+    for event in &events {
+        let runs = match event.is_replicated {
+            true => history.would_run(event, context.clock.wall_ms() / 1000),
+            false => Some(event.is_enabled),
+        };
+        reply
+            .disabled_events
+            .extend((runs != Some(true)).then(|| event.quoted_name()));
+        reply
+            .unknown_events
+            .extend(runs.is_none().then(|| event.quoted_name()));
+    }
     Ok(())
 }
 

@@ -1,20 +1,26 @@
 //! Keeps this node's record of the scheduled events recent, so that a promotion has little of the
 //! log to search. The primary's node reads it from its server, and the others copy it from there.
+//! While the cluster follows a source, the primary continues its record from the log instead.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_mysqld::{AdminSession, AdminSessionError, Host};
+use quorate_mysqld::{
+    AdminSession, AdminSessionError, EventHistory, EventRecord, Host, ScheduledEvent,
+    UNKNOWN_EVENTS_ADVICE,
+};
 use quorate_net::Net;
+use quorate_types::Epoch;
 use tokio::time::Instant;
 
-use crate::api::catalog;
 use crate::core::context::NodeContext;
+use crate::core::event_record;
 use crate::core::monitor::runner::{CheckResult, CheckRun, PeriodicCheck};
-use crate::core::shared_state::scheduled_events::{EventRecord, RecordedEvent};
+use crate::core::shared_state::warnings::WarningKind;
 use crate::core::state_file::StateFile;
 
 const RECORD_INTERVAL: Duration = Duration::from_secs(10);
+const LISTED_EVENTS_MAX: usize = 20;
 
 static EVENTS_FILE: StateFile<Option<EventRecord>> = StateFile {
     name: "scheduled_events.json",
@@ -23,7 +29,8 @@ static EVENTS_FILE: StateFile<Option<EventRecord>> = StateFile {
 };
 
 pub(super) struct EventRecordRefresh {
-    recorded_at: Option<Instant>,
+    /// When the record was last refreshed, and in which epoch.
+    recorded_at: Option<(Instant, Option<Epoch>)>,
     context: Arc<NodeContext>,
 }
 
@@ -36,6 +43,20 @@ impl EventRecordRefresh {
             context: context.clone(),
         }
     }
+
+    fn is_due(&self, epoch: Option<Epoch>) -> bool {
+        let context = &self.context;
+        // The record delays purges, which matters if the log is short.
+        let recorded = event_record::position(context).map_or(u64::MAX, |set| set.count());
+        let (behind, log) = (
+            context.accepted().count().saturating_sub(recorded),
+            *context.shared.log.borrow(),
+        );
+        behind > log.last.0.saturating_sub(log.first.0) / 4
+            || self
+                .recorded_at
+                .is_none_or(|(at, of)| of != epoch || at.elapsed() >= RECORD_INTERVAL)
+    }
 }
 
 impl<N: Net, H: Host> PeriodicCheck<N, H> for EventRecordRefresh {
@@ -46,9 +67,7 @@ impl<N: Net, H: Host> PeriodicCheck<N, H> for EventRecordRefresh {
     async fn run(&mut self, run: CheckRun<'_, N, H>) -> CheckResult {
         let context = run.context;
         let state = context.applied_state();
-        let is_due = self
-            .recorded_at
-            .is_none_or(|at| at.elapsed() >= RECORD_INTERVAL);
+        let is_due = self.is_due(state.epoch);
         let Some(primary) = state.primary.filter(|_| is_due && !context.config.witness) else {
             return Ok(());
         };
@@ -60,15 +79,24 @@ impl<N: Net, H: Host> PeriodicCheck<N, H> for EventRecordRefresh {
         };
         let record = if primary != context.node() {
             // If this fails, the previous record remains valid.
-            catalog::event_record_of(context, primary).await.ok()
+            event_record::fetch(context, primary).await
         } else if runs_events() {
-            let record = read_record(&mut run.server.session().await?).await?;
+            let record = read_record(context, &mut run.server.session().await?).await?;
             record.filter(|_| runs_events())
+        } else if run.server.writability.has_other_writer() {
+            let mut session = run.server.session().await?;
+            match read_record(context, &mut session).await? {
+                Some(record) if record.events.is_empty() => Some(record),
+                _ => {
+                    let history = event_record::current_history(context).await.ok();
+                    history.map(|(history, accepted)| history.to_record(&accepted))
+                }
+            }
         } else {
             None
         };
         if record.is_some() {
-            self.recorded_at = Some(Instant::now());
+            self.recorded_at = Some((Instant::now(), state.epoch));
             if context.shared.event_record.send_replace(record.clone()) != record {
                 EVENTS_FILE.save_in_background(&self.context);
             }
@@ -77,20 +105,32 @@ impl<N: Net, H: Host> PeriodicCheck<N, H> for EventRecordRefresh {
     }
 }
 
-/// Returns `None` if an event changed meanwhile.
-async fn read_record(session: &mut AdminSession) -> Result<Option<EventRecord>, AdminSessionError> {
+/// Returns `None` if an event changed meanwhile. On a primary that runs its events, also warns about those that are
+/// disabled only because their status is unknown.
+async fn read_record(
+    context: &NodeContext,
+    session: &mut AdminSession,
+) -> Result<Option<EventRecord>, AdminSessionError> {
     let events = session.scheduled_events().await?;
     let executed = session.gtid_executed().await?;
     if session.scheduled_events().await? != events {
         return Ok(None);
     }
-    let events = events.into_iter().map(|event| RecordedEvent {
-        schema: event.schema,
-        name: event.name,
-        is_enabled: event.is_enabled,
+    let runs_events = *context.shared.events_epoch.borrow() == context.applied_state().epoch;
+    let unknown = events
+        .iter()
+        .filter(|event| event.is_replicated && runs_events);
+    let names: Vec<_> = unknown
+        .take(LISTED_EVENTS_MAX)
+        .map(ScheduledEvent::quoted_name)
+        .collect();
+    let warning = (!names.is_empty()).then(|| {
+        let names = names.join(", ");
+        format!("these scheduled events stay disabled, because their status is unknown: {names}; {UNKNOWN_EVENTS_ADVICE}")
     });
-    Ok(Some(EventRecord {
-        executed: executed.to_string(),
-        events: events.collect(),
-    }))
+    context
+        .shared
+        .warnings
+        .set(WarningKind::EventsDisabled, warning);
+    Ok(Some(EventHistory::of_server(&events).to_record(&executed)))
 }

@@ -51,7 +51,9 @@ impl ConsistencyChecker {
                 Err(_) => sync_from_primary(&self.context),
             }
             let current = self.context.shared.pending_checks.borrow().snapshot();
-            let must_save_now = current.open != saved.open || current.late != saved.late;
+            let must_save_now = current.open != saved.open
+                || current.late != saved.late
+                || current.checkpoint.unlogged.is_empty() != saved.checkpoint.unlogged.is_empty();
             if must_save_now || current != saved && saved_at.elapsed() > SAVE_INTERVAL {
                 CHECKS_FILE.save_in_background(&self.context);
                 (saved, saved_at) = (current, Instant::now());

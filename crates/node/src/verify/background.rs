@@ -3,18 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use quorate_mysqld::{BaseTable, KeyRange, TableName};
-use quorate_types::{NodeId, error_chain};
+use quorate_types::NodeId;
 use tokio::time::{Instant, sleep};
 
-use super::error::ServerQueryError;
 use super::findings::ComparisonStart;
 use super::range_check::RangeComparisonResult;
-use super::results::{TableComparison, TableComparisonResult};
+use super::results::TableComparisonResult;
 use super::throttle::{TableChecksumThrottle, duty_percent};
-use super::{ConsistencyChecker, OPERATION_TIMEOUT, with_listing_timeout, with_timeout};
+use super::{ConsistencyChecker, with_listing_timeout};
 use crate::core::context::NodeContext;
-use crate::core::shared_state::data_marks::MarkKind;
 use crate::core::shared_state::pending_checks::{
     ConsistencyCheckCheckpoint, ConsistencyCheckCursor,
 };
@@ -43,14 +42,23 @@ struct BackgroundConsistencyCheck<'a> {
 
 impl ConsistencyChecker {
     pub(super) async fn check_in_background(self) {
-        let check = || BackgroundConsistencyCheck {
-            checker: &self,
-            throttle: TableChecksumThrottle::new(self.context.config.verify.duty_percent),
+        self.while_primary(|| Box::pin(self.run_throttled_checks()))
+            .await;
+    }
+
+    async fn run_throttled_checks(&self) {
+        let config = &self.context.config.verify;
+        let throttle = TableChecksumThrottle::new(config.duty_percent);
+        let unlogged = throttle.with_precedence(self.context.shared.pending_checks.subscribe());
+        let passes = BackgroundConsistencyCheck {
+            checker: self,
+            throttle,
             tables: None,
             replica_absent_since: None,
             equal_so_far: None,
         };
-        self.while_primary(|| Box::pin(check().run())).await;
+        let passes = OptionFuture::from((!config.every.is_zero()).then(|| passes.run()));
+        tokio::join!(passes, self.compare_after_unlogged_writes(unlogged));
     }
 }
 
@@ -145,7 +153,8 @@ impl BackgroundConsistencyCheck<'_> {
     }
 
     fn enter_table(&mut self, position: &mut ConsistencyCheckCursor, table: TableName) {
-        self.throttle.reset_range_rows();
+        self.throttle
+            .set_range_rows(TableChecksumThrottle::ROWS_AT_START);
         *position = ConsistencyCheckCursor {
             table,
             is_incomplete: position.is_incomplete,
@@ -167,23 +176,7 @@ impl BackgroundConsistencyCheck<'_> {
         let results = nodes
             .into_iter()
             .map(|node| (node, TableComparisonResult::Equal));
-        self.publish(start, table, results).await;
-    }
-
-    async fn publish(
-        &self,
-        start: ComparisonStart,
-        table: &TableName,
-        results: impl Iterator<Item = (NodeId, TableComparisonResult)>,
-    ) {
-        let outcome = |(node, result)| TableComparison {
-            node,
-            kind: MarkKind::Rows,
-            table: table.to_string(),
-            result,
-        };
-        let outcomes: Vec<_> = results.map(outcome).collect();
-        self.checker.publish(start, &outcomes).await;
+        self.checker.publish_rows(start, table, results).await;
     }
 
     /// Compares the definitions. Returns whether every replica that is available was compared.
@@ -218,21 +211,10 @@ impl BackgroundConsistencyCheck<'_> {
         if position.after.is_empty() {
             self.equal_so_far = Some((start, self.checker.member_replicas().available));
         }
-        let (range, result) = match self.find_next_range(position).await {
-            Ok(range) => {
-                // A table without a key is one range, however large.
-                let (exact_first, range) = (range.is_none(), range.unwrap_or_default());
-                let check =
-                    self.checker
-                        .check_range(&mut self.throttle, &table, &range, exact_first);
-                let result = check.await;
-                (range, result)
-            }
-            Err(error) => {
-                let cause = format!("failed to find the next key range: {}", error_chain(&error));
-                (KeyRange::default(), RangeComparisonResult::Skipped(cause))
-            }
-        };
+        let check = self
+            .checker
+            .check_range_after(&mut self.throttle, &table, &position.after);
+        let (range, result) = check.await;
         if let Some((_, equal)) = &mut self.equal_so_far {
             equal.retain(|node| {
                 matches!(&result, RangeComparisonResult::Equal { replicas, .. } if replicas.contains(node))
@@ -252,7 +234,8 @@ impl BackgroundConsistencyCheck<'_> {
                 position.is_table_in_doubt = true;
                 let differs =
                     |(node, difference)| (node, TableComparisonResult::Differs(difference));
-                self.publish(start, &table, differences.into_iter().map(differs))
+                self.checker
+                    .publish_rows(start, &table, differences.into_iter().map(differs))
                     .await;
             }
             // The next range starts the table again if its key has changed, and ends it if it was dropped.
@@ -279,22 +262,6 @@ impl BackgroundConsistencyCheck<'_> {
             let unchecked = &FeatureState::of(context).unchecked_tables;
             unchecked.send_modify(|unchecked| unchecked.insert(table, cause));
         }
-    }
-
-    async fn find_next_range(
-        &mut self,
-        position: &ConsistencyCheckCursor,
-    ) -> Result<Option<KeyRange>, ServerQueryError> {
-        let started = self.throttle.acquire().await;
-        let rows = self.throttle.range_rows();
-        let range = async {
-            let mut session = self.checker.session().await?;
-            with_timeout(session.begin_snapshot(OPERATION_TIMEOUT)).await?;
-            with_timeout(session.next_key_range(&position.table, &position.after, rows)).await
-        };
-        let range = range.await;
-        self.throttle.charge(started.elapsed());
-        range
     }
 
     async fn list_tables(&mut self) -> Option<Vec<TableName>> {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_mysqld::TableName;
 use quorate_types::{Epoch, NodeId};
 use quorate_wire::v1::VerdictRequest;
 use tokio::time::{Instant, timeout};
@@ -119,6 +120,22 @@ impl ConsistencyChecker {
                 findings.of(start.epoch).record(outcome, is_recorded);
             }
         }
+    }
+
+    pub(super) async fn publish_rows(
+        &self,
+        start: ComparisonStart,
+        table: &TableName,
+        results: impl Iterator<Item = (NodeId, TableComparisonResult)>,
+    ) {
+        let outcome = |(node, result)| TableComparison {
+            node,
+            kind: MarkKind::Rows,
+            table: table.to_string(),
+            result,
+        };
+        let outcomes: Vec<_> = results.map(outcome).collect();
+        self.publish(start, &outcomes).await;
     }
 
     /// Returns whether the replica must learn of a result, or `None` if the result proves nothing. Logs a new difference.

@@ -10,11 +10,11 @@ use std::time::Duration;
 use quorate_mysqld::{KeyRange, TableName};
 use quorate_types::{NodeId, Role, Standing, error_chain};
 
-use super::ConsistencyChecker;
 use super::results::TableComparisonResult;
 use super::snapshot::TableDigest;
 use super::table_compare::{TableChecksumOptions, TableLockTimeouts};
 use super::throttle::TableChecksumThrottle;
+use super::{ConsistencyChecker, OPERATION_TIMEOUT, with_timeout};
 
 const ATTEMPTS_MAX: u32 = 12;
 const FAILURES_MAX: u32 = 4;
@@ -64,9 +64,38 @@ impl ConsistencyChecker {
         }
     }
 
+    /// Compares the key range that follows the key `after`. Returns that range and the result.
+    pub(super) async fn check_range_after(
+        &self,
+        throttle: &mut TableChecksumThrottle,
+        table: &TableName,
+        after: &[String],
+    ) -> (KeyRange, RangeComparisonResult) {
+        let started = throttle.acquire().await;
+        let range = async {
+            let mut session = self.session().await?;
+            with_timeout(session.begin_snapshot(OPERATION_TIMEOUT)).await?;
+            with_timeout(session.next_key_range(table, after, throttle.range_rows())).await
+        };
+        let range = range.await;
+        throttle.charge(started.elapsed());
+        match range {
+            Ok(range) => {
+                // A table without a key is one range, however large.
+                let (exact_first, range) = (range.is_none(), range.unwrap_or_default());
+                let result = self.check_range(throttle, table, &range, exact_first).await;
+                (range, result)
+            }
+            Err(error) => {
+                let cause = format!("failed to find the next key range: {}", error_chain(&error));
+                (KeyRange::default(), RangeComparisonResult::Skipped(cause))
+            }
+        }
+    }
+
     /// Compares one key range, retrying until the result is confirmed. `exact_first` skips the
     /// inexact attempt; use it where a second read would be expensive.
-    pub(super) async fn check_range(
+    async fn check_range(
         &self,
         throttle: &mut TableChecksumThrottle,
         table: &TableName,

@@ -12,6 +12,7 @@ use quorate_wire::{NodeStatusReport, RaftRole};
 use tokio::time::Instant;
 
 use crate::core::context::NodeContext;
+use crate::core::event_record;
 use crate::core::server::errant::append_remedy;
 use crate::core::server::watchdog::UNRESPONSIVE;
 use crate::core::shared_state::{NodeRoleStatus, ServerHealth};
@@ -75,8 +76,7 @@ impl LocalNodeStatusBuilder {
 
     pub(crate) fn view(&self) -> NodeView {
         let (context, latest) = (&self.context, &self.context.shared);
-        let control = latest.control().borrow().clone();
-        let health = self.health();
+        let (control, health) = (latest.control().borrow().clone(), self.health());
         let has_lease = context.serving.has_valid_lease(context.clock.boot_time());
         let raft = context.raft_view();
         let removed = context.participation.is_removed() && !raft.is_leader;
@@ -146,6 +146,7 @@ impl LocalNodeStatusBuilder {
             table_change: features.schema_change.borrow().clone(),
             following: features.following.borrow().clone(),
             service: self.service(),
+            events_recorded: event_record::position(context),
         }
     }
 

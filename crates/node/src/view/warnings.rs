@@ -13,6 +13,7 @@ pub(super) fn current_warnings(context: &NodeContext) -> Vec<NodeWarning> {
     let is_cloning = matches!(context.phase(), MysqldLifecycleState::MustClone { .. });
     let service = latest.service.borrow().clone();
     let unlogged = latest.unlogged_writes.borrow().clone();
+    let is_comparing = latest.pending_checks.borrow().awaits_unlogged_check();
     let derived = [
         (CommitsBlocked, Some(service.commit_problem)),
         (LoginsRefused, Some(service.login_problem)),
@@ -30,6 +31,10 @@ pub(super) fn current_warnings(context: &NodeContext) -> Vec<NodeWarning> {
             latest.clone_warning.borrow().clone().filter(|_| is_cloning),
         ),
         (UnloggedWrite, unlogged.recent_finding()),
+        (
+            UnloggedWrite,
+            (is_primary && is_comparing).then(|| unlogged.comparison_message()),
+        ),
         (
             CheckFailing,
             unlogged.obstacle_message().filter(|_| is_primary),
@@ -58,6 +63,7 @@ pub(super) fn current_warnings(context: &NodeContext) -> Vec<NodeWarning> {
                         | RepairBlocked
                         | DefinitionsDiffer
                         | TakeoverIncomplete
+                        | EventsDisabled
                 ))
     });
     all.sort_by_key(|(kind, _)| *kind);

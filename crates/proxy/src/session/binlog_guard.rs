@@ -64,8 +64,8 @@ pub(super) async fn logged_equivalent(
 /// Responds to a command that is refused because of its text.
 pub(super) async fn refuse(relay: &mut SessionRelay<'_>, command: &[u8]) -> Result<(), Interrupt> {
     let text = format!(
-        "Quorate: turning sql_log_bin off and setting gtid_purged are refused, because the changes \
-         would exist on one server only, and be lost in a failover. {ADVICE}"
+        "Quorate: turning sql_log_bin off and setting gtid_purged are refused, also in a stored program, \
+         because the changes would exist on one server only, and be lost in a failover. {ADVICE}"
     );
     reject(relay, command, &text).await
 }

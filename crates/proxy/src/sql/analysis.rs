@@ -405,6 +405,7 @@ impl StatementInfo {
         info.view_changes
             .extend(ViewChange::of_statement(kind, rest.clone()));
         let reads = kind.is_query() || matches!(kind, StatementKind::Show | StatementKind::Explain);
+        let defines_routine = defines_routine(kind, text, dialect);
         Self {
             kind,
             transaction: TransactionEffect::of_statement(kind, text, dialect),
@@ -415,9 +416,12 @@ impl StatementInfo {
             has_kill: kind == StatementKind::Kill,
             is_read_only: reads && !locks_or_writes,
             alters_table: kind.alters_table() || kind == StatementKind::Optimize,
-            defines_routine: defines_routine(kind, text, dialect),
+            defines_routine,
             xa_logging: XaLogging::of_statement(kind, second),
-            binlog_bypass: BinlogBypass::of_statement(kind, text, dialect),
+            binlog_bypass: match defines_routine {
+                true => BinlogBypass::of_program(text, dialect),
+                false => BinlogBypass::of_statement(kind, text, dialect),
+            },
             hazard: ClusterHazard::of_statement(kind, text, dialect),
             ..info
         }
@@ -497,8 +501,11 @@ fn binlog_bypass_of_all(
     dialect: SqlDialect,
     may_be_misread: bool,
 ) -> BinlogBypass {
+    let defines_routine = all.iter().any(|one| one.defines_routine);
+    let bodies = parts.iter().filter(|_| defines_routine);
     let certain = executed_now(parts, all, dialect)
         .map(|one| one.binlog_bypass)
+        .chain(bodies.map(|part| BinlogBypass::of_program(part, dialect)))
         .max();
     let is_possible = may_be_misread
         || all

@@ -49,6 +49,16 @@ impl BinlogBypass {
         }
     }
 
+    /// Classifies the `SET` statements anywhere in a command that defines a stored program.
+    pub(crate) fn of_program(text: &[u8], dialect: SqlDialect) -> Self {
+        let tokens: Vec<_> = SqlTokenizer::with_dialect(text, dialect).collect();
+        let statements = tokens.split(|token| *token == SqlToken::Symbol(b';'));
+        let lists =
+            statements.flat_map(|tokens| tokens.split(|token| token.is_word("set")).skip(1));
+        let each = lists.flat_map(|list| split_at_commas(list).map(Self::of_assignment));
+        each.max().unwrap_or_default()
+    }
+
     fn of_assignment(tokens: &[SqlToken<'_>]) -> Self {
         let Some(at) = tokens.iter().position(is_operator) else {
             return Self::None;
@@ -184,6 +194,11 @@ mod tests {
             "CREATE FUNCTION f() RETURNS INT RETURN 1; SET sql_log_bin = 0; DELETE FROM t",
             "CREATE PROCEDURE p() BEGIN DO 0; END; SET sql_log_bin = 0; DELETE FROM t",
             "PREPARE s FROM 'SET sql_log_bin = ?'",
+            "CREATE PROCEDURE p() SET sql_log_bin = 0",
+            "CREATE PROCEDURE p() BEGIN SET sql_log_bin = 0; DELETE FROM t; END",
+            "DROP PROCEDURE p; CREATE PROCEDURE p() BEGIN DO 0; SET @a = 1, @@sql_log_bin = 0; END",
+            "/*!50106 CREATE*/ /*!50106 EVENT e ON SCHEDULE EVERY 1 DAY DO IF @a THEN SET SESSION sql_log_bin = OFF; END IF */",
+            "ALTER EVENT e DO SET sql_log_bin = 0",
         ];
         assert_all(BinlogBypass::DisablesBinlog, &texts);
     }
@@ -211,6 +226,7 @@ mod tests {
             "UPDATE settings SET sql_log_bin = 0, gtid_purged = ''",
             "INSERT INTO t VALUES ('x; SET sql_log_bin = 0')",
             "GET DIAGNOSTICS @n = NUMBER",
+            "CREATE PROCEDURE p() SET @off = @@sql_log_bin = 0, sql_log_bin = 1",
         ];
         assert_all(BinlogBypass::None, &texts);
     }
@@ -239,7 +255,7 @@ mod tests {
             "EXECUTE s",
             "DO 0; CALL p()",
             "PREPARE s FROM 'SELECT @@gtid_purged'",
-            "DROP PROCEDURE p; CREATE PROCEDURE p() BEGIN DO 0; SET sql_log_bin = 0; END",
+            "CREATE PROCEDURE p() BEGIN DO 0; IF @@sql_log_bin = 0 THEN SET @a = 1; END IF; END",
         ];
         assert_all(BinlogBypass::Hidden, &texts);
     }

@@ -38,6 +38,7 @@ fn node_view(role: Role) -> NodeView {
             is_full: true,
         },
         differs: vec!["app.t".to_owned()],
+        events_recorded: Some(GtidSet::new()),
         computed_late: "{}".to_owned(),
         settings: [("sql_mode".to_owned(), "ANSI".to_owned())].into(),
         host: "db1".to_owned(),

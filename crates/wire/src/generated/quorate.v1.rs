@@ -1605,6 +1605,9 @@ pub struct BackgroundCheck {
     pub mismatch: ::core::option::Option<MismatchedRange>,
     #[prost(uint64, repeated, tag = "5")]
     pub actions_ms: ::prost::alloc::vec::Vec<u64>,
+    /// The tables that may have been written without the binlog, and have not been compared since.
+    #[prost(message, optional, tag = "6")]
+    pub unlogged: ::core::option::Option<SuspectTables>,
 }
 /// The table and key at which a pass of the background check continues.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2181,6 +2184,9 @@ pub struct Node {
     pub following: ::core::option::Option<FollowingView>,
     #[prost(message, optional, tag = "90")]
     pub service: ::core::option::Option<ServiceHealth>,
+    /// The position of the node's record of the scheduled events, from which it needs the log.
+    #[prost(bytes = "bytes", optional, tag = "91")]
+    pub events_gtid_set: ::core::option::Option<::prost::bytes::Bytes>,
 }
 /// The status of replication from an external source.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2250,6 +2256,9 @@ pub struct WriterChange {
     /// Scheduled events that must stay disabled once clients may write, each as `schema`.`name`.
     #[prost(string, repeated, tag = "4")]
     pub disabled_events: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Whether the previous writer has supplied that list, so that all other events are enabled.
+    #[prost(bool, tag = "5")]
+    pub lists_disabled_events: bool,
 }
 /// The state of the cluster at some point after the request arrived.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2297,6 +2306,9 @@ pub struct FollowReply {
     /// The result of `comparison_step`, as JSON. Unset if a node does not support comparisons.
     #[prost(string, optional, tag = "14")]
     pub comparison_result: ::core::option::Option<::prost::alloc::string::String>,
+    /// Those of `disabled_events` whose status is unknown.
+    #[prost(string, repeated, tag = "15")]
+    pub unknown_events: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The progress of an online schema change.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5409,6 +5421,10 @@ pub struct CopyHead {
     /// does not contain the keys.
     #[prost(string, repeated, tag = "12")]
     pub key_ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The status of the scheduled events throughout the copy, in the JSON format of a manifest. Empty
+    /// if the node does not know it.
+    #[prost(string, tag = "13")]
+    pub scheduled_events: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CopiedFile {
@@ -6065,6 +6081,9 @@ pub struct ScheduledEventsReply {
     pub executed: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "2")]
     pub events: ::prost::alloc::vec::Vec<ScheduledEventStatus>,
+    /// One-time events that were due until this Unix time have run, even if they are listed as enabled.
+    #[prost(uint64, tag = "3")]
+    pub last_commit_s: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ScheduledEventStatus {
@@ -6074,6 +6093,9 @@ pub struct ScheduledEventStatus {
     pub name: ::prost::alloc::string::String,
     #[prost(bool, tag = "3")]
     pub is_enabled: bool,
+    /// The event is disabled only because its status is unknown.
+    #[prost(bool, tag = "4")]
+    pub is_unknown: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConfigurationRequest {}

@@ -287,6 +287,8 @@ fn manifest_from_header(header: CopyHead) -> anyhow::Result<BackupManifest> {
             serde_json::from_str(text).context("failed to parse the cluster's settings history")?
         }
     };
+    let events = (!header.scheduled_events.is_empty())
+        .then(|| serde_json::from_str(&header.scheduled_events));
     let settings = header
         .settings
         .into_iter()
@@ -304,6 +306,9 @@ fn manifest_from_header(header: CopyHead) -> anyhow::Result<BackupManifest> {
         settings_history: history,
         proof: None,
         key_ids: header.key_ids,
+        scheduled_events: events
+            .transpose()
+            .context("failed to parse the status of the scheduled events")?,
         folders: header.folders,
         files: Vec::new(),
     })

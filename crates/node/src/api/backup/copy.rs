@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_mysql_wire::Row;
-use quorate_mysqld::{AdminSession, AdminSessionError, MysqldSettings};
+use quorate_mysqld::{AdminSession, AdminSessionError, EventHistory, MysqldSettings};
 use quorate_types::GtidSet;
 use quorate_wire::v1::copy_data_reply::Reply;
 use quorate_wire::v1::{CopyDataReply, CopyDataRequest, CopyEnd, CopyHead, Fact};
@@ -21,6 +21,7 @@ use super::BackupStreamItem;
 use super::checksums::ChecksumSnapshot;
 use super::files::{self, DirListing};
 use crate::core::context::NodeContext;
+use crate::core::event_record::current_history;
 use crate::core::server::ServerHandle;
 use crate::core::server::clone_progress::CloneProgressPoll;
 use crate::rpc::unavailable;
@@ -34,6 +35,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const REMOVAL_WAIT: Duration = Duration::from_secs(20);
 /// How long to wait for a killed `CLONE` statement to clean up.
 const CLONE_STOP_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a backup waits for a lagging server, so that the status of its scheduled events is known.
+const CATCH_UP_WAIT_S: f64 = 30.0;
 /// How long to wait for table checksums after all files are sent. The checksums are computed during
 /// the transfer.
 const CHECKSUM_TIMEOUT: Duration = Duration::from_secs(60);
@@ -209,6 +212,7 @@ impl BackupCopier {
         let data = self.datadir.clone();
         run_blocking(move || files::check_free_space(&data)).await??;
         let mut session = self.server.open_session().await.map_err(unavailable)?;
+        let events_before = self.events_before_copy(&mut session).await;
         let before = session.gtid_executed().await.map_err(unavailable)?;
         // A table may be encrypted, decrypted or dropped while it is being copied.
         let mut key_ids = session.required_key_ids().await.map_err(unavailable)?;
@@ -259,9 +263,34 @@ impl BackupCopier {
                 .collect(),
             settings_history: serde_json::to_string(&history).expect("settings serialize to JSON"),
             key_ids: key_ids.into_iter().collect(),
+            scheduled_events: self
+                .events_throughout(events_before, &before)
+                .await
+                .unwrap_or_default(),
             ..CopyHead::default()
         };
         Ok((head, snapshot))
+    }
+
+    /// Returns the status of the scheduled events at a point that the server has reached.
+    async fn events_before_copy(&self, session: &mut AdminSession) -> Option<EventHistory> {
+        let (history, accepted) = current_history(&self.context).await.ok()?;
+        let has_reached = session
+            .wait_for_gtids(&accepted, CATCH_UP_WAIT_S)
+            .await
+            .ok()?;
+        has_reached.then_some(history)
+    }
+
+    /// Returns the record, as JSON, that holds for any point of a copy that has just ended.
+    async fn events_throughout(
+        &self,
+        at_start: Option<EventHistory>,
+        executed: &GtidSet,
+    ) -> Option<String> {
+        let (mut history, _) = current_history(&self.context).await.ok()?;
+        history.forget_changes_since(&at_start?);
+        serde_json::to_string(&history.to_record(executed)).ok()
     }
 
     /// Runs the `CLONE` statement, limited to `limit` bytes per second unless that is 0. MySQL

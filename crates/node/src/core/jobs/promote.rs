@@ -126,6 +126,11 @@ impl<N: Net, H: Host> JobRunner<N, H> {
 
     async fn record_epoch(&self, host: &H, epoch: Epoch) -> Result<(), JobError> {
         mark_primary(host, epoch)?;
+        let (unlogged, now_ms) = (
+            &self.context.shared.unlogged_writes,
+            self.context.clock.wall_ms(),
+        );
+        unlogged.send_modify(|report| (report.promoted_at_ms, report.assigned_by) = (now_ms, None));
         mark_file::update_in_memory(&self.context, |marks| marks.set_last_epoch(Some(epoch))).await;
         Ok(())
     }

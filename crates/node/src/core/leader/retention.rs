@@ -283,7 +283,11 @@ impl LogRetentionTask {
             let first_needed = self.first_needed(view).await;
             let is_member = raft.voters.contains(node) || raft.learners.contains(node);
             if let (Ok(first_needed), true) = (&first_needed, is_member) {
-                followers.insert(*node, *first_needed);
+                let for_events = self.first_needed_for_events(view).await;
+                followers.insert(
+                    *node,
+                    for_events.unwrap_or(*first_needed).min(*first_needed),
+                );
             }
             let member = state.members.get(node);
             let has_server = member.is_some_and(|member| member.server_uuid.is_some());
@@ -325,6 +329,12 @@ impl LogRetentionTask {
                 Err(NotCountedAsLogCopyError::ReadLog(Arc::new(error)))
             }
         }
+    }
+
+    /// Returns the first log entry that a node would search for the status of the scheduled events in a promotion.
+    async fn first_needed_for_events(&self, view: &NodeView) -> Option<LogIndex> {
+        let log = self.context.consensus().accepted_log();
+        log.first_needed(view.events_recorded.as_ref()?).await.ok()
     }
 
     /// Returns this node's leadership, but only once its first log entry has ended the previous

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use quorate_proxy::ClusterWatch;
 use quorate_role::{MysqldLifecycleState, RoleInput};
-use quorate_types::{ClusterView, Epoch, NodeId, Role};
+use quorate_types::{ClusterView, Epoch, NodeId, NodeView, Role};
 use tokio::time::{Instant, sleep, timeout};
 
 pub(crate) use self::error::{RetryBudget, SwitchoverError};
@@ -29,6 +29,9 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay after which a node that is still serving as the primary is considered to have ignored
 /// or abandoned the switchover.
 const ABANDONED_AFTER: Duration = Duration::from_secs(1);
+
+/// How long a switchover waits for the check for unlogged writes. A primary that does not respond must still be able to hand over.
+const UNLOGGED_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A switchover request that the Raft leader is processing.
 pub(crate) struct Switchover<'c> {
@@ -58,13 +61,13 @@ impl<'c> Switchover<'c> {
     ) -> Result<(NodeId, Option<Epoch>), SwitchoverError> {
         let context = self.context;
         // Ask the consistency check to compare the target's tables first.
-        context.shared.pending_checks.send_if_modified(|checks| {
-            std::mem::replace(&mut checks.priority_node, self.requested_target)
-                != self.requested_target
+        context.shared.pending_checks.send_modify(|checks| {
+            (checks.priority_node, checks.is_switchover_waiting) = (self.requested_target, true);
         });
         context.shared.status_refresh.wait().await;
         let to = self.choose_target()?;
         wait_until_caught_up(context, to).await?;
+        check_for_unlogged_writes(context).await;
         self.check_consistency(to, budget)?;
         if let Some(requester) = self.requester.take() {
             let description = format!("switchover to node {to}");
@@ -100,15 +103,23 @@ impl<'c> Switchover<'c> {
         }
     }
 
-    /// Checks that the values which each server computed itself (such as in DDL) are known to be
-    /// equal on `to`, because clients have seen the primary's values. On the last attempt the
+    /// Checks that the values which each server computed itself (such as in DDL), and tables that may have been
+    /// written without the binlog, are known to be equal on `to`, because clients have seen the primary's values. On the last attempt the
     /// switchover proceeds anyway, unless the operator named the target and the target itself
     /// reports unchecked values.
     fn check_consistency(&self, to: NodeId, budget: &RetryBudget) -> Result<(), SwitchoverError> {
+        let is_pending = {
+            let checks = self.context.shared.pending_checks.borrow();
+            checks.may_affect(to) || checks.awaits_unlogged_check()
+        };
         let view = self.context.cluster_view();
         let node = view.nodes.get(&to);
+        // The comparison that has just ended may have marked the target.
+        if node.is_some_and(NodeView::is_marked) {
+            return Err(SwitchoverError::NotCompared(to));
+        }
         let computed_late = node.is_some_and(|node| !node.computed_late.is_empty());
-        if !computed_late && !self.context.shared.pending_checks.borrow().may_affect(to) {
+        if !computed_late && !is_pending {
             return Ok(());
         }
         // This is the last attempt if the next one could start after the end of the budget.
@@ -127,8 +138,18 @@ impl<'c> Switchover<'c> {
 impl Drop for Switchover<'_> {
     fn drop(&mut self) {
         let checks = &self.context.shared.pending_checks;
-        checks.send_if_modified(|checks| checks.priority_node.take().is_some());
+        checks.send_modify(|checks| {
+            (checks.priority_node, checks.is_switchover_waiting) = (None, false)
+        });
     }
+}
+
+/// Waits for a new run of the check that finds writes without the binlog.
+async fn check_for_unlogged_writes(context: &NodeContext) {
+    let (requested_at, mut report) = (Instant::now(), context.shared.unlogged_writes.subscribe());
+    context.shared.unlogged_check_requested.notify_one();
+    let has_run = report.wait_for(|report| report.checked_at >= Some(requested_at));
+    drop(timeout(UNLOGGED_CHECK_TIMEOUT, has_run).await);
 }
 
 /// Switches over without retrying, and without waiting for a consistency check. Any node may end up as the primary.

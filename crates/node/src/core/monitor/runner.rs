@@ -11,6 +11,7 @@ use quorate_mysqld::{AdminSession, Host};
 use quorate_net::Net;
 use quorate_role::MysqldLifecycleState;
 use quorate_types::error_chain;
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
 use crate::core::context::NodeContext;
@@ -39,6 +40,11 @@ pub(crate) trait PeriodicCheck<N: Net, H: Host>: Send + 'static {
     /// Returns whether the check runs in `phase`. In other phases it has no session.
     fn runs_in(_phase: &MysqldLifecycleState) -> bool {
         true
+    }
+
+    /// Returns the signal with which other components make the check run at once.
+    fn requests(_context: &NodeContext) -> Option<&Notify> {
+        None
     }
 
     /// Called instead of [`Self::run`] in the phases in which the check does not run.
@@ -110,9 +116,10 @@ async fn repeat<N: Net, H: Host, C: PeriodicCheck<N, H>>(
     };
     loop {
         let due = context.clock.timers.round(Instant::now(), C::INTERVAL);
-        match C::RUNS_ON_PROCESS_CHANGE {
-            true => drop(timeout_at(due, running.changed()).await),
-            false => sleep_until(due).await,
+        match C::requests(&context) {
+            Some(requests) => drop(timeout_at(due, requests.notified()).await),
+            None if C::RUNS_ON_PROCESS_CHANGE => drop(timeout_at(due, running.changed()).await),
+            None => sleep_until(due).await,
         }
         if !C::runs_in(&context.phase()) {
             session = None;

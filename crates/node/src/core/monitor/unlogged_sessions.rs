@@ -1,9 +1,10 @@
-//! Stops writes on the primary that bypass its binlog. Such rows would exist only on that server,
-//! and be lost at the next failover.
+//! Stops writes on the primary that bypass its binlog. Such rows exist only on that server, until
+//! a comparison finds them and the replicas are cloned.
 //!
 //! They come from sessions with `sql_log_bin=0`, which `mysqldump` sets in a dump of a server with
 //! GTIDs, and from replication channels to other servers. The ports refuse such sessions themselves
-//! where they can read their commands, so this check is for the other ways to the server.
+//! where they can read their commands, so this check is for the other ways to the server. It misses no session,
+//! however short, because mysqld records the time of the last assignment to the variable.
 
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use quorate_mysqld::{AdminSession, AdminSessionError, Host};
 use quorate_net::Net;
 use quorate_role::MysqldLifecycleState;
 use quorate_types::{GtidSet, error_chain};
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::core::context::NodeContext;
@@ -29,6 +31,14 @@ pub(super) struct UnloggedWriteCheck {
     users: Option<(Vec<String>, Instant)>,
     /// The server's `gtid_executed` in the last run.
     executed: Option<GtidSet>,
+    /// The promotion to which the next fields refer.
+    promoted_at_ms: u64,
+    /// The last assignment to `sql_log_bin` that was seen, in Unix microseconds.
+    assigned_at_us: Option<u64>,
+    /// A time at which no session could write without the binlog, in Unix milliseconds.
+    clean_at_ms: u64,
+    /// Whether the last run found an assignment or killed a session, which may still have committed after that.
+    is_settling: bool,
 }
 
 impl<N: Net, H: Host> PeriodicCheck<N, H> for UnloggedWriteCheck {
@@ -40,12 +50,17 @@ impl<N: Net, H: Host> PeriodicCheck<N, H> for UnloggedWriteCheck {
         matches!(phase, MysqldLifecycleState::Primary { .. })
     }
 
+    fn requests(context: &NodeContext) -> Option<&Notify> {
+        Some(&context.shared.unlogged_check_requested)
+    }
+
     fn reset(&mut self) {
         *self = Self::default();
     }
 
     async fn run(&mut self, mut run: CheckRun<'_, N, H>) -> CheckResult {
         let (context, server) = (run.context, run.server);
+        let started = Instant::now();
         let session = run.session().await?;
         let follows = server.writability.has_other_writer();
         let obstacle = match self.check(context, session, follows).await {
@@ -55,7 +70,8 @@ impl<N: Net, H: Host> PeriodicCheck<N, H> for UnloggedWriteCheck {
             Err(error) => return Err(error.into()),
         };
         let report = &context.shared.unlogged_writes;
-        report.send_modify(|report| report.obstacle = obstacle);
+        report
+            .send_modify(|report| (report.obstacle, report.checked_at) = (obstacle, Some(started)));
         Ok(())
     }
 }
@@ -68,9 +84,49 @@ impl UnloggedWriteCheck {
         session: &mut AdminSession,
         follows: bool,
     ) -> Result<bool, AdminSessionError> {
-        self.stop_writes(context, session, follows).await?;
+        let (report, now_ms) = (&context.shared.unlogged_writes, context.clock.wall_ms());
+        let promoted_at_ms = report.borrow().promoted_at_ms;
+        if std::mem::replace(&mut self.promoted_at_ms, promoted_at_ms) != promoted_at_ms {
+            (self.assigned_at_us, self.clean_at_ms) = (None, promoted_at_ms);
+        }
+        let assignment = session.last_sql_log_bin_assignment().await?;
+        let assigned_at_us = assignment.as_ref().map(|assignment| assignment.at_us);
+        let new = assignment.filter(|assignment| match self.assigned_at_us {
+            Some(seen_us) => assignment.at_us != seen_us,
+            None => assignment.at_us / 1000 >= promoted_at_ms,
+        });
+        if let Some(assignment) = &new {
+            report.send_modify(|report| report.assigned_by = Some(assignment.account.clone()));
+            self.request_comparison(context);
+        }
+        // A stored program lets any account assign the variable.
+        let active_s = new
+            .is_some()
+            .then(|| now_ms.saturating_sub(self.clean_at_ms) / 1000 + 1);
+        let has_stopped = self
+            .stop_writes(context, session, follows, active_s)
+            .await?;
+        self.assigned_at_us = assigned_at_us;
+        let was_settling = std::mem::replace(&mut self.is_settling, new.is_some() || has_stopped);
+        if was_settling || has_stopped {
+            self.request_comparison(context);
+        }
         self.check_gtid_purged(context, session).await?;
-        session.has_performance_schema().await
+        let lists_sessions = session.has_performance_schema().await?;
+        if lists_sessions && !self.is_settling {
+            self.clean_at_ms = now_ms;
+        }
+        Ok(lists_sessions)
+    }
+
+    /// Has the tables compared that were written since the last time at which all sessions were logged.
+    fn request_comparison(&self, context: &NodeContext) {
+        // InnoDB's times have whole seconds, and lag slightly.
+        let since_s = (self.clean_at_ms / 1000).saturating_sub(1);
+        context.shared.pending_checks.send_modify(|pending| {
+            let earlier = pending.unlogged_since_s.unwrap_or(since_s);
+            pending.unlogged_since_s = Some(earlier.min(since_s));
+        });
     }
 
     /// Reports GTIDs that were added with `SET GLOBAL gtid_purged`. Purging a binlog file adds only
@@ -99,13 +155,16 @@ impl UnloggedWriteCheck {
         Ok(())
     }
 
+    /// Returns whether anything was stopped. See `kill_unlogged_sessions` for `active_s`.
     async fn stop_writes(
         &mut self,
         context: &NodeContext,
         session: &mut AdminSession,
         follows: bool,
-    ) -> Result<(), AdminSessionError> {
-        for channel in session.remove_applying_channels(follows).await? {
+        active_s: Option<u64>,
+    ) -> Result<bool, AdminSessionError> {
+        let channels = session.remove_applying_channels(follows).await?;
+        for channel in &channels {
             let action = format!(
                 "stopped and removed {channel}, because its writes would exist on this server \
                  only. To import data from another server, use `quorate follow`"
@@ -119,15 +178,16 @@ impl UnloggedWriteCheck {
             Some(cached) => cached,
             None => (session.users_able_to_skip_binlog().await?, Instant::now()),
         };
-        for account in session.kill_unlogged_sessions(&names).await? {
+        let killed = session.kill_unlogged_sessions(&names, active_s).await?;
+        for account in &killed {
             let action = format!(
-                "killed a session of {account} that had sql_log_bin=0. Anything that it wrote exists \
-                 on this server only: run `quorate verify`, and load dumps with `quorate load`"
+                "killed a session of {account} that had sql_log_bin=0. If it has written anything, the \
+                 replicas will be cloned: load dumps with `quorate load`"
             );
             report(context, &action);
         }
         self.users = Some((names, at));
-        Ok(())
+        Ok(!channels.is_empty() || !killed.is_empty())
     }
 }
 

@@ -3,11 +3,12 @@
 //! Each component records its own reason against client writes here, and makes the server read-only itself. Only
 //! [`Writability::enable`] makes it writable again. Every caller must hold the lock that excludes jobs.
 
-use quorate_mysqld::{AdminSession, AdminSessionError};
+use quorate_mysqld::{AdminSession, AdminSessionError, ScheduledEvent};
 use quorate_types::{Epoch, Rule, error_chain};
 use tokio::sync::watch;
 
 use crate::core::context::NodeContext;
+use crate::core::event_record::current_history;
 use crate::core::hooks::BeforeWrites;
 
 /// A reason why the primary must stay read-only.
@@ -30,7 +31,9 @@ enum Writer {
     ClientsAfterPromotion,
     /// The clients of a primary that had another writer. [`BeforeWrites`] has yet to run, and the scheduled events
     /// other than these have yet to be enabled.
-    ClientsAfterOther { disabled_events: Vec<String> },
+    ClientsAfterOther {
+        disabled_events: Option<Vec<String>>,
+    },
     /// An external source, or nobody.
     Other,
 }
@@ -125,7 +128,7 @@ impl Writability {
     }
 
     /// Records that the other writer's replication channel has been removed.
-    pub(crate) fn end_other_writer(&self, epoch: Epoch, disabled_events: Vec<String>) {
+    pub(crate) fn end_other_writer(&self, epoch: Epoch, disabled_events: Option<Vec<String>>) {
         self.update(epoch, |state| {
             state.writer = Writer::ClientsAfterOther { disabled_events }
         });
@@ -166,7 +169,7 @@ impl Writability {
         session.set_writable().await?;
         // A promotion enables the events itself, after it has opened the gate.
         if let Writer::ClientsAfterOther { disabled_events } = &writer {
-            enable_events(context, session, epoch, disabled_events).await;
+            enable_events(context, session, epoch, disabled_events.as_deref()).await;
             tracing::info!("client writes enabled, the cluster is not following a source");
         }
         self.update(epoch, |state| state.writer = Writer::Clients);
@@ -174,16 +177,29 @@ impl Writability {
     }
 }
 
+/// `disabled` is the list of the previous writer, unless that is gone.
 async fn enable_events(
     context: &NodeContext,
     session: &mut AdminSession,
     epoch: Epoch,
-    disabled: &[String],
+    disabled: Option<&[String]>,
 ) {
     if !context.config.mysqld.enable_events {
         return;
     }
-    let error = session.take_over_events(disabled).await.err();
+    let history = match current_history(context).await {
+        Ok((history, _)) => history,
+        Err(error) => return context.report_events_enabled(epoch, Some(error_chain(&error))),
+    };
+    let now_s = context.clock.wall_ms() / 1000;
+    let is_to_run = |event: &ScheduledEvent| match disabled {
+        Some(disabled) => Some(
+            !disabled.contains(&event.quoted_name())
+                && !event.has_finished(history.last_commit_s, now_s),
+        ),
+        None => history.would_run(event, now_s),
+    };
+    let error = session.take_over_events(is_to_run).await.err();
     context.report_events_enabled(epoch, error.map(|error| error_chain(&error)));
 }
 
@@ -212,9 +228,9 @@ mod tests {
             if log_ends_first {
                 writes.set_log_full(now, false);
                 assert_eq!(blocker(), Some(WriteBlocker::OtherWriter));
-                writes.end_other_writer(now, Vec::new());
+                writes.end_other_writer(now, None);
             } else {
-                writes.end_other_writer(now, Vec::new());
+                writes.end_other_writer(now, None);
                 assert_eq!(blocker(), Some(WriteBlocker::LogFull));
                 writes.set_log_full(now, false);
             }

@@ -41,6 +41,11 @@ pub(crate) struct PendingConsistencyChecks {
     unresolved_nodes: BTreeSet<NodeId>,
     /// The node to check first, because a switchover to it is waiting for the result.
     pub(crate) priority_node: Option<NodeId>,
+    /// Whether a switchover to any node is waiting.
+    pub(crate) is_switchover_waiting: bool,
+    /// The time since which this primary may have had writes without the binlog, in Unix seconds. `None` once the
+    /// checkpoint has their tables.
+    pub(crate) unlogged_since_s: Option<u64>,
     /// Whether a replica is marked. A mark names a table, whose rows a rename can move to another name.
     pub(crate) has_marks: bool,
     /// The log index up to which accepted transactions were scanned for suspect tables. `None`
@@ -156,6 +161,11 @@ impl PendingConsistencyChecks {
     /// primary's.
     pub(crate) fn may_affect(&self, node: NodeId) -> bool {
         !self.new_suspects.is_empty() || self.unresolved_nodes.contains(&node)
+    }
+
+    /// Returns whether tables that may have been written without the binlog have yet to be compared.
+    pub(crate) fn awaits_unlogged_check(&self) -> bool {
+        self.unlogged_since_s.is_some() || !self.checkpoint.unlogged.is_empty()
     }
 
     pub(crate) fn scanned_to(&self) -> Option<LogIndex> {

@@ -14,12 +14,30 @@ pub(crate) struct UnloggedWriteReport {
     pub(crate) found: Option<(String, Instant)>,
     /// The reason why the primary cannot be checked for such writes.
     pub(crate) obstacle: Option<String>,
+    /// The account that has last assigned `sql_log_bin` on this primary.
+    pub(crate) assigned_by: Option<String>,
+    /// When this server's last promotion began, in Unix milliseconds. The node itself assigns `sql_log_bin` only
+    /// before that, at the start of mysqld.
+    pub(crate) promoted_at_ms: u64,
+    /// When the last complete check began.
+    pub(crate) checked_at: Option<Instant>,
 }
 
 impl UnloggedWriteReport {
     pub(crate) fn recent_finding(&self) -> Option<String> {
         let (finding, at) = self.found.as_ref()?;
         (at.elapsed() < REPORT_PERIOD).then(|| finding.clone())
+    }
+
+    /// Returns the status message while the tables that may have been written are being compared.
+    pub(crate) fn comparison_message(&self) -> String {
+        let session = self.assigned_by.as_ref();
+        let session = session.map_or("a session".to_owned(), |account| {
+            format!("a session of {account}")
+        });
+        format!(
+            "{session} has assigned sql_log_bin; comparing the tables that it may have written without the binlog"
+        )
     }
 
     pub(crate) fn obstacle_message(&self) -> Option<String> {

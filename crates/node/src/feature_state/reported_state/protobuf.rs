@@ -130,6 +130,7 @@ fn encode_checkpoint(checkpoint: ConsistencyCheckCheckpoint) -> v1::BackgroundCh
         pass_started_ms: checkpoint.pass_started_ms,
         last_complete_ms: checkpoint.last_complete_ms,
         position: checkpoint.position.map(position),
+        unlogged: Some(encode_suspects(checkpoint.unlogged)),
         ..v1::BackgroundCheck::default()
     }
 }
@@ -145,5 +146,6 @@ fn decode_checkpoint(check: v1::BackgroundCheck) -> ConsistencyCheckCheckpoint {
         pass_started_ms: check.pass_started_ms,
         last_complete_ms: check.last_complete_ms,
         position: check.position.map(position),
+        unlogged: decode_suspects(check.unlogged.unwrap_or_default()),
     }
 }

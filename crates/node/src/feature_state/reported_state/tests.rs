@@ -90,6 +90,11 @@ fn checkpoint() -> ConsistencyCheckCheckpoint {
     ConsistencyCheckCheckpoint {
         pass_started_ms: 20,
         last_complete_ms: 10,
+        unlogged: PossiblyDivergedTables {
+            tables: ["app.t".to_owned()].into(),
+            catalog: true,
+            ..PossiblyDivergedTables::default()
+        },
         position: Some(ConsistencyCheckCursor {
             table: name("orders"),
             after: vec!["37".to_owned(), String::new()],

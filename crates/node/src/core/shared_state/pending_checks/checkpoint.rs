@@ -3,7 +3,7 @@
 //! The primary publishes it with its status and every node stores it, so a pass resumes after a restart or a failover.
 //! It is only a hint: a stale checkpoint repeats some work, and no repair is based on it.
 
-use quorate_mysqld::TableName;
+use quorate_mysqld::{PossiblyDivergedTables, TableName};
 use serde::{Deserialize, Serialize};
 
 /// The resumable progress of the background consistency check. Times are in milliseconds since the
@@ -16,6 +16,8 @@ pub(crate) struct ConsistencyCheckCheckpoint {
     pub(crate) last_complete_ms: u64,
     /// The position in the current pass over all tables. `None` between passes.
     pub(crate) position: Option<ConsistencyCheckCursor>,
+    /// The tables that may have been written without the binlog, and have not been compared since.
+    pub(crate) unlogged: PossiblyDivergedTables,
 }
 
 /// The table and key at which a pass of the consistency check continues.
