@@ -15,6 +15,11 @@ use crate::BINARY;
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// The maximum lag of the archive while the nodes are reachable.
 const MAX_ARCHIVE_LAG: Duration = Duration::from_secs(3);
+const SETUP: [&str; 3] = [
+    RowWriter::CREATE_TABLE,
+    RestorePoint::EVENT,
+    RestorePoint::DISABLED_EVENT,
+];
 /// Statements that only the archive has.
 const EVENT_CHANGES: [&str; 2] = [
     "ALTER EVENT app.later DISABLE",
@@ -28,12 +33,7 @@ async fn restores_to_a_gtid_and_to_a_timestamp() {
     let mut cluster = Cluster::start("backup", binary, ClusterOptions::default()).await;
     let primary = cluster.wait_for_primary(TIMEOUT).await;
     let mut sql = cluster.node(primary).root().await;
-    sql.run_all(&[
-        RowWriter::CREATE_TABLE,
-        RestorePoint::EVENT,
-        RestorePoint::DISABLED_EVENT,
-    ])
-    .await;
+    sql.run_all(&SETUP).await;
     let writer = RowWriter::start_throttled(cluster.read_write_ports(), 2);
     let archiver = Archiver::start(binary, &cluster, store.path());
     writer.wait_for_more_than(50, TIMEOUT).await;

@@ -63,7 +63,9 @@ async fn marked_servers_serve_nobody_until_an_operator_chooses_one() {
         verify_until_marked(&cluster, *node).await;
     }
     wait_for_status(&cluster, primary, "verify.unsafe_ignore").await;
-    let restarted = cluster.run_command(primary, &["restart"]).await;
+    let restarted = cluster
+        .run_command(primary, &["restart", "--wait", "2s"])
+        .await;
     assert!(
         restarted
             .expect_err("no replica could take over")

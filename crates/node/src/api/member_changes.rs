@@ -12,7 +12,7 @@ use tonic::Status;
 use crate::api::admin::AdminService;
 use crate::api::audit::describe_requester;
 use crate::core::leader::membership::MemberChangeError;
-use crate::core::leader::switchover::{SwitchoverError, choose_target, switch_over_once};
+use crate::core::leader::switchover::{SwitchoverError, choose_target, switch_over_for_removal};
 use crate::core::leadership::LeaderLookupError;
 use crate::rpc::{forwarding_error, invalid};
 
@@ -100,7 +100,7 @@ impl AdminService {
                 );
             }
         };
-        if let Err(error) = switch_over_once(&self.context, to).await {
+        if let Err(error) = switch_over_for_removal(&self.context, to).await {
             return Ok(self.member_change_reply(Err(MembershipRequestError::Switchover(error))));
         }
         let (local_node, mut view) = (self.context.node(), self.context.raft.view());

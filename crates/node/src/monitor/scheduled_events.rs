@@ -87,9 +87,17 @@ impl<N: Net, H: Host> PeriodicCheck<N, H> for EventRecordRefresh {
             let mut session = run.server.session().await?;
             match read_record(context, &mut session).await? {
                 Some(record) if record.events.is_empty() => Some(record),
-                _ => {
+                None => None,
+                Some(mut own) => {
+                    // `CREATE EVENT IF NOT EXISTS` must not decide the status of an event that the history lacks.
+                    own.events
+                        .iter_mut()
+                        .for_each(|event| event.is_unknown = true);
                     let history = event_record::current_history(context).await.ok();
-                    history.map(|(history, accepted)| history.to_record(&accepted))
+                    history.map(|(mut history, accepted)| {
+                        history.include(&own);
+                        history.to_record(&accepted)
+                    })
                 }
             }
         } else {
@@ -112,7 +120,11 @@ async fn read_record(
     session: &mut AdminSession,
 ) -> Result<Option<EventRecord>, AdminSessionError> {
     let events = session.scheduled_events().await?;
-    let executed = session.gtid_executed().await?;
+    // A dump can add GTIDs that the log never has.
+    let executed = session
+        .gtid_executed()
+        .await?
+        .intersection(&context.accepted());
     if session.scheduled_events().await? != events {
         return Ok(None);
     }

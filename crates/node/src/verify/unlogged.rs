@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quorate_mysqld::{BaseTable, KeyRange, PossiblyDivergedTables, TableName};
 use quorate_types::error_chain;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::error::ServerQueryError;
 use super::range_check::RangeComparisonResult;
@@ -17,6 +17,8 @@ use super::throttle::TableChecksumThrottle;
 use super::{ConsistencyChecker, with_listing_timeout};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a table that cannot be compared may delay switchovers.
+const SKIP_TIME_MAX: Duration = Duration::from_secs(600);
 /// The maximum number of names in a status report. More tables are reported by their schemas.
 const REPORTED_TABLES_MAX: usize = 100;
 
@@ -27,6 +29,8 @@ struct TableScan {
     range_rows: u64,
     /// Whether the table may have been written again since its first range was read.
     must_repeat: bool,
+    /// When a range of the table was first skipped, unless one has been compared since.
+    skipped_since: Option<Instant>,
 }
 
 /// What has yet to be compared in this epoch.
@@ -46,6 +50,7 @@ impl UnloggedQueue {
                 after: Vec::new(),
                 range_rows: TableChecksumThrottle::ROWS_AT_START,
                 must_repeat: false,
+                skipped_since: None,
             });
             scan.must_repeat = !scan.after.is_empty();
         }
@@ -84,20 +89,21 @@ impl UnloggedQueue {
 }
 
 impl ConsistencyChecker {
-    /// Runs for one epoch, and begins with what the previous primary has left.
+    /// Runs for one epoch.
     pub(super) async fn compare_after_unlogged_writes(&self, mut throttle: TableChecksumThrottle) {
         let pending = &self.context.shared.pending_checks;
-        let mut inherited = pending.borrow().checkpoint.unlogged.clone();
+        // The check after DDL keeps a table until every server has been compared, including the previous primary.
+        pending.send_modify(|pending| {
+            let inherited = std::mem::take(&mut pending.checkpoint.unlogged);
+            pending.add_suspects(&inherited);
+        });
         let mut queue = UnloggedQueue::default();
         loop {
             if !pending.borrow().awaits_unlogged_check() {
                 self.context.clock.sleep_aligned(POLL_INTERVAL).await;
                 continue;
             }
-            if let Err(error) = self
-                .fill_queue(&mut queue, &mut inherited, &mut throttle)
-                .await
-            {
+            if let Err(error) = self.fill_queue(&mut queue, &mut throttle).await {
                 tracing::debug!(
                     error = error_chain(&error),
                     "failed to list the written tables"
@@ -117,28 +123,21 @@ impl ConsistencyChecker {
                 // A switchover must see the new marks before it sees that the comparison has ended.
                 self.context.shared.status_refresh.wait().await;
             }
-            pending.send_modify(|pending| pending.checkpoint.unlogged = queue.to_suspects());
+            pending.send_modify(|pending| {
+                pending.checkpoint.unlogged = queue.to_suspects();
+                pending.is_unlogged_write_likely &= pending.awaits_unlogged_check();
+            });
         }
     }
 
-    /// Adds the tables of the previous primary, and those that were written since the last unexplained assignment.
+    /// Adds the tables that were written since the last unexplained assignment.
     async fn fill_queue(
         &self,
         queue: &mut UnloggedQueue,
-        inherited: &mut PossiblyDivergedTables,
         throttle: &mut TableChecksumThrottle,
     ) -> Result<(), ServerQueryError> {
         let pending = &self.context.shared.pending_checks;
-        if !inherited.is_empty() {
-            let tables =
-                with_listing_timeout(self.session().await?.list_suspect_tables(inherited)).await?;
-            queue.add(
-                self.without_ignored(tables),
-                std::mem::take(inherited).catalog,
-            );
-        }
-        // Listing opens every table, so it happens once in a round of the queue.
-        if queue.last.is_some() || pending.borrow().unlogged_since_s.is_none() {
+        if pending.borrow().unlogged_since_s.is_none() {
             return Ok(());
         }
         let (started, mut since_s) = (throttle.acquire().await, None);
@@ -200,9 +199,20 @@ impl ConsistencyChecker {
             // The next range starts the table again if its key has changed, and ends it if it was dropped.
             RangeComparisonResult::Obsolete if range != KeyRange::default() => return true,
             RangeComparisonResult::Obsolete => Vec::new(),
-            RangeComparisonResult::Skipped(_) => return false,
+            RangeComparisonResult::Skipped(cause) => {
+                if scan
+                    .skipped_since
+                    .get_or_insert_with(Instant::now)
+                    .elapsed()
+                    > SKIP_TIME_MAX
+                {
+                    tracing::warn!(%table, cause, "leaving a table that cannot be compared to the regular pass");
+                    queue.tables.remove(&table);
+                }
+                return false;
+            }
         };
-        scan.range_rows = throttle.range_rows();
+        (scan.range_rows, scan.skipped_since) = (throttle.range_rows(), None);
         if scan.after.is_empty() && !std::mem::take(&mut scan.must_repeat) {
             queue.tables.remove(&table);
         }

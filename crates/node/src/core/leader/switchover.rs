@@ -104,13 +104,17 @@ impl<'c> Switchover<'c> {
     }
 
     /// Checks that the values which each server computed itself (such as in DDL), and tables that may have been
-    /// written without the binlog, are known to be equal on `to`, because clients have seen the primary's values. On the last attempt the
-    /// switchover proceeds anyway, unless the operator named the target and the target itself
-    /// reports unchecked values.
+    /// written without the binlog, are known to be equal on `to`, because clients have seen the primary's values. On the
+    /// last attempt the switchover proceeds anyway, unless an unlogged write is likely, or the operator named the target
+    /// and the target itself reports unchecked values.
     fn check_consistency(&self, to: NodeId, budget: &RetryBudget) -> Result<(), SwitchoverError> {
-        let is_pending = {
+        let (is_pending, must_finish) = {
             let checks = self.context.shared.pending_checks.borrow();
-            checks.may_affect(to) || checks.awaits_unlogged_check()
+            let is_unlogged = checks.awaits_unlogged_check();
+            (
+                checks.may_affect(to) || is_unlogged,
+                is_unlogged && checks.is_unlogged_write_likely,
+            )
         };
         let view = self.context.cluster_view();
         let node = view.nodes.get(&to);
@@ -124,7 +128,7 @@ impl<'c> Switchover<'c> {
         }
         // This is the last attempt if the next one could start after the end of the budget.
         let is_last = budget.is_spent(Instant::now() + RETRY_INTERVAL);
-        if !is_last || (computed_late && self.requested_target.is_some()) {
+        if !is_last || must_finish || (computed_late && self.requested_target.is_some()) {
             return Err(SwitchoverError::NotCompared(to));
         }
         tracing::warn!(
@@ -150,6 +154,23 @@ async fn check_for_unlogged_writes(context: &NodeContext) {
     context.shared.unlogged_check_requested.notify_one();
     let has_run = report.wait_for(|report| report.checked_at >= Some(requested_at));
     drop(timeout(UNLOGGED_CHECK_TIMEOUT, has_run).await);
+}
+
+/// Switches over for the removal of the primary, whose rows nothing compares afterwards.
+pub(crate) async fn switch_over_for_removal(
+    context: &NodeContext,
+    to: NodeId,
+) -> Result<(), SwitchoverError> {
+    check_for_unlogged_writes(context).await;
+    if context
+        .shared
+        .pending_checks
+        .borrow()
+        .awaits_unlogged_check()
+    {
+        return Err(SwitchoverError::NotCompared(to));
+    }
+    switch_over_once(context, to).await
 }
 
 /// Switches over without retrying, and without waiting for a consistency check. Any node may end up as the primary.

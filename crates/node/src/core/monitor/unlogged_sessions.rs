@@ -200,6 +200,8 @@ fn report(context: &NodeContext, description: &str) {
 /// Adds a finding to the node's status message and to the cluster's event history.
 fn publish(context: &NodeContext, finding: String) {
     context.recent.record(finding.clone());
+    let pending = &context.shared.pending_checks;
+    pending.send_modify(|pending| pending.is_unlogged_write_likely = true);
     let report = &context.shared.unlogged_writes;
     report.send_modify(|report| report.found = Some((finding, Instant::now())));
 }

@@ -46,6 +46,8 @@ pub(crate) struct PendingConsistencyChecks {
     /// The time since which this primary may have had writes without the binlog, in Unix seconds. `None` once the
     /// checkpoint has their tables.
     pub(crate) unlogged_since_s: Option<u64>,
+    /// Whether the node has also stopped a writer, or found new GTIDs, since those comparisons began.
+    pub(crate) is_unlogged_write_likely: bool,
     /// Whether a replica is marked. A mark names a table, whose rows a rename can move to another name.
     pub(crate) has_marks: bool,
     /// The log index up to which accepted transactions were scanned for suspect tables. `None`
