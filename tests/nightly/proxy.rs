@@ -8,6 +8,7 @@ mod cancellation;
 mod connectors;
 mod crash_bystanders;
 mod dead_client;
+mod default_freshness;
 mod dump_tools;
 mod host_restrictions;
 mod interrupted_writes;

@@ -351,7 +351,8 @@ pub struct ReadOnlyConfig {
     /// Whether the primary serves reads when no replica can. Default: true.
     pub fall_back_to_primary: bool,
     /// The consistency level of reads on a replica: `none`, `session`, `node`, `linearizable`, or a
-    /// maximum staleness such as `500ms`. Default: see [`Config::freshness`].
+    /// maximum staleness such as `500ms`. Default: `linearizable`, but only at the login of a session whose commands the
+    /// proxy does not parse.
     #[serde(deserialize_with = "freshness")]
     pub freshness: Option<ReadFreshness>,
 }
@@ -489,18 +490,6 @@ impl Default for LogConfig {
 }
 
 impl Config {
-    /// Returns the consistency level of replica reads for sessions that do not choose their own.
-    /// Unless configured, it is `node` if the application ports have a certificate, and `none`
-    /// otherwise.
-    #[must_use]
-    pub fn freshness(&self) -> ReadFreshness {
-        let fallback = match self.applications.cert {
-            Some(_) => ReadFreshness::Node,
-            None => ReadFreshness::None,
-        };
-        self.read_only.freshness.unwrap_or(fallback)
-    }
-
     /// Reads and validates a config file. A validation error lists all problems in the file.
     pub fn load(file: &Path) -> Result<Self, ConfigLoadError> {
         let read_error = |source| ConfigLoadError::Read {

@@ -43,7 +43,7 @@ pub(crate) fn start<N: Net, H: Host>(
 ) {
     let fresh = ConsistentReadWaiter {
         context: Arc::downgrade(context),
-        default_freshness: context.config.freshness(),
+        configured_freshness: context.config.read_only.freshness,
         server: server.clone(),
         session: Mutex::default(),
     };
@@ -55,7 +55,7 @@ pub(crate) fn start<N: Net, H: Host>(
 struct ConsistentReadWaiter<N, H: Host> {
     /// A weak reference, because the context owns this struct.
     context: std::sync::Weak<NodeContext>,
-    default_freshness: ReadFreshness,
+    configured_freshness: Option<ReadFreshness>,
     server: Arc<ManagedServer<N, H>>,
     /// The session for waiting until mysqld has executed a GTID set. It is locked during the wait,
     /// and one wait serves many reads.
@@ -63,8 +63,8 @@ struct ConsistentReadWaiter<N, H: Host> {
 }
 
 impl<N: Net, H: Host> FreshReadSource for ConsistentReadWaiter<N, H> {
-    fn default_freshness(&self) -> ReadFreshness {
-        self.default_freshness
+    fn configured_freshness(&self) -> Option<ReadFreshness> {
+        self.configured_freshness
     }
 
     fn read_index(&self) -> BoxFuture<'_, Result<LogIndex, FreshReadError>> {

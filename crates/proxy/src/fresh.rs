@@ -35,8 +35,13 @@ const RETRY_DELAY: Duration = Duration::from_millis(25);
 
 /// Provides read indexes and replica progress to reads that wait for fresh data.
 pub trait FreshReadSource: Send + Sync + 'static {
-    /// Returns the freshness level of sessions that do not request one.
-    fn default_freshness(&self) -> ReadFreshness;
+    /// Returns the freshness level of sessions that do not request one, if the configuration has one.
+    fn configured_freshness(&self) -> Option<ReadFreshness>;
+
+    /// Returns whether this proxy serves all clients of a node. Otherwise the level `node` is linearizable.
+    fn is_node(&self) -> bool {
+        true
+    }
 
     /// Returns a Raft log index that covers every transaction accepted anywhere in the cluster
     /// before this call. Fails if no Raft leader can confirm its leadership.
@@ -160,10 +165,6 @@ impl ReplicaCatchUpWaiter {
         }
     }
 
-    pub(crate) fn default_freshness(&self) -> ReadFreshness {
-        self.source.default_freshness()
-    }
-
     /// Waits until `node`'s mysqld is recent enough for a read that arrives now. `connected_at` is
     /// when the session connected to that server. On timeout, the error describes the last failure.
     pub(crate) async fn wait(
@@ -207,7 +208,8 @@ impl ReplicaCatchUpWaiter {
             ReadFreshness::None | ReadFreshness::Session => true,
             ReadFreshness::Node => {
                 last.requested_at >= arrived_at
-                    || self.commit_tracker.has_no_commit_since(last.commits)
+                    || self.source.is_node()
+                        && self.commit_tracker.has_no_commit_since(last.commits)
             }
             ReadFreshness::Within(age) => last.requested_at + age >= arrived_at,
         };

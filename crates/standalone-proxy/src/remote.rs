@@ -206,12 +206,16 @@ fn read_error(node: NodeId) -> impl FnOnce(Status) -> FreshReadError {
 }
 
 impl FreshReadSource for RemoteServices {
-    fn default_freshness(&self) -> ReadFreshness {
-        match self.settings.max_staleness_ms {
+    fn configured_freshness(&self) -> Option<ReadFreshness> {
+        Some(match self.settings.max_staleness_ms {
             Some(ms) => ReadFreshness::Within(Duration::from_millis(ms)),
             None if self.settings.reads_own_commits => ReadFreshness::Session,
             None => ReadFreshness::None,
-        }
+        })
+    }
+
+    fn is_node(&self) -> bool {
+        false
     }
 
     fn read_index(&self) -> BoxFuture<'_, Result<LogIndex, FreshReadError>> {

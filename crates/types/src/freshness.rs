@@ -29,7 +29,7 @@ impl FromStr for ReadFreshness {
             "none" => Ok(Self::None),
             "session" => Ok(Self::Session),
             "node" => Ok(Self::Node),
-            "linearizable" => Ok(Self::Within(Duration::ZERO)),
+            "linearizable" => Ok(Self::LINEARIZABLE),
             // Require a unit: a bare number might be meant as milliseconds.
             other => parse_duration(other)
                 .filter(|_| !other.ends_with(|c: char| c.is_ascii_digit()))
@@ -40,6 +40,9 @@ impl FromStr for ReadFreshness {
 }
 
 impl ReadFreshness {
+    /// The level of a session if neither it nor the configuration names one.
+    pub const LINEARIZABLE: Self = Self::Within(Duration::ZERO);
+
     /// Returns whether reads at this level need a read index.
     #[must_use]
     pub fn needs_read_index(self) -> bool {

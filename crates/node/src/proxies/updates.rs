@@ -88,8 +88,10 @@ fn build_view(context: &NodeContext, view: &ClusterView) -> ProxyView {
 
 fn settings(config: &Config) -> proxy_view::Settings {
     let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-    // A proxy always has a certificate for its clients.
-    let freshness = config.read_only.freshness.unwrap_or(ReadFreshness::Node);
+    let freshness = config
+        .read_only
+        .freshness
+        .unwrap_or(ReadFreshness::LINEARIZABLE);
     proxy_view::Settings {
         connection_wait_ms: millis(config.timing.connection_wait),
         max_lag_transactions: config.read_only.max_lag_transactions,

@@ -62,6 +62,7 @@ impl ReadBalancer {
         &self,
         role: &dyn ClusterWatch,
         commit_tracker: &Arc<ClientCommitTracker>,
+        is_parsed: bool,
     ) -> Option<Arc<SessionReadFreshness>> {
         let new_coordinator =
             |source| Arc::new(ReplicaCatchUpWaiter::new(source, commit_tracker.clone()));
@@ -69,7 +70,7 @@ impl ReadBalancer {
             .fresh
             .get_or_init(|| role.fresh_reads().map(new_coordinator));
         let coordinator = coordinator.clone()?;
-        Some(Arc::new(SessionReadFreshness::new(coordinator)))
+        Some(Arc::new(SessionReadFreshness::new(coordinator, is_parsed)))
     }
 
     /// Reserves a slot on the node that `choose` returns. Choosing and counting happen under one

@@ -59,12 +59,16 @@ enum WaitEnd {
 }
 
 impl SessionReadFreshness {
-    pub(crate) fn new(coordinator: Arc<ReplicaCatchUpWaiter>) -> Self {
-        let freshness = coordinator.default_freshness();
+    /// Unless a level is chosen, a session that is not parsed waits only at its login. It may hold a lock that blocks
+    /// its replica, as a dump does, and would then wait for itself.
+    pub(crate) fn new(coordinator: Arc<ReplicaCatchUpWaiter>, is_parsed: bool) -> Self {
+        let configured = coordinator.source.configured_freshness();
         Self {
             coordinator,
-            must_wait: AtomicBool::new(freshness.needs_read_index()),
-            requested: Mutex::new(Ok(freshness)),
+            must_wait: AtomicBool::new(
+                configured.map_or(is_parsed, ReadFreshness::needs_read_index),
+            ),
+            requested: Mutex::new(Ok(configured.unwrap_or(ReadFreshness::LINEARIZABLE))),
             timeout_error: Mutex::default(),
             has_read: AtomicBool::new(false),
             skips_waits: AtomicBool::new(false),
@@ -113,7 +117,7 @@ impl SessionReadFreshness {
         node: NodeId,
     ) -> Result<(), FreshnessRequirementError> {
         let requested = match self.has_read.load(Ordering::Relaxed) {
-            true => ReadFreshness::Within(Duration::ZERO),
+            true => ReadFreshness::LINEARIZABLE,
             false => self.requested().unwrap_or_default(),
         };
         self.wait(node, Instant::now(), requested, NEW_SESSION_READ_TIMEOUT)

@@ -22,8 +22,8 @@ pub(crate) struct FakeReadSource {
 }
 
 impl FreshReadSource for FakeReadSource {
-    fn default_freshness(&self) -> ReadFreshness {
-        self.freshness
+    fn configured_freshness(&self) -> Option<ReadFreshness> {
+        Some(self.freshness)
     }
 
     fn read_index(&self) -> BoxFuture<'_, Result<LogIndex, FreshReadError>> {

@@ -104,7 +104,9 @@ impl Proxy {
 
     fn new_freshness(&self) -> Option<Arc<SessionReadFreshness>> {
         let (role, commits) = (&*self.parts.role, &self.commit_tracker);
-        self.read_balancer.new_session_freshness(role, commits)
+        let is_parsed = self.parts.frontend.keeps_sessions;
+        self.read_balancer
+            .new_session_freshness(role, commits, is_parsed)
     }
 
     /// Serves one connection to any of the ports.

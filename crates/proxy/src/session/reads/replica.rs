@@ -145,7 +145,6 @@ impl ReplicaSession {
         state: &SessionState,
         freshness: &SessionReadFreshness,
     ) -> io::Result<Result<(), ReplicaReadError>> {
-        const FULLY_CURRENT: ReadFreshness = ReadFreshness::Within(Duration::ZERO);
         let (node, connected_at) = (self.node(), self.server.connected_at);
         let observed = state.commits.observed();
         let requested = match freshness.requested() {
@@ -155,7 +154,7 @@ impl ReplicaSession {
         let last_commit = observed.last_commit.filter(|_| self.caught_up_to.is_some());
         let requested = match last_commit {
             _ if self.caught_up_to == Some(observed.count) => requested,
-            None => FULLY_CURRENT,
+            None => ReadFreshness::LINEARIZABLE,
             Some(gtid) => {
                 let seconds = CATCH_UP_TIMEOUT.as_secs_f64();
                 let sql = format!("SELECT WAIT_FOR_EXECUTED_GTID_SET('{gtid}', {seconds})");
