@@ -10,6 +10,7 @@ mod crash_bystanders;
 mod dead_client;
 mod default_freshness;
 mod dump_tools;
+mod hidden_state;
 mod host_restrictions;
 mod interrupted_writes;
 mod java_pool;

@@ -1,7 +1,7 @@
 //! Detects DDL that creates views and stored programs, so that the node can update its lists of
 //! them before its server executes the statement.
 
-use quorate_sql::StatementKind;
+use quorate_sql::{SqlToken, StatementKind};
 
 use crate::body::QueryEvent;
 use crate::event::{ChecksumAlgorithm, EventType};
@@ -23,7 +23,8 @@ pub fn view_ddl_text(events: &[u8]) -> Option<&[u8]> {
 }
 
 /// Returns the statement text if the transaction may create or alter code that other sessions
-/// execute: a function, a procedure, a trigger, or a view (which can call functions).
+/// execute: a function, a procedure, a trigger, a view (which can call functions), or a default that uses
+/// `CONNECTION_ID()`.
 #[must_use]
 pub fn stored_program_ddl_text(events: &[u8]) -> Option<&[u8]> {
     const KINDS: [&str; 4] = ["FUNCTION", "PROCEDURE", "TRIGGER", "VIEW"];
@@ -31,14 +32,21 @@ pub fn stored_program_ddl_text(events: &[u8]) -> Option<&[u8]> {
     /// definer's account.
     const TOKENS_MAX: usize = 17;
     let query = standalone_statement(events)?;
-    let defines_program = matches!(
+    let is_definition = matches!(
         query.kind(),
         StatementKind::Create(_) | StatementKind::Alter(_) | StatementKind::Rename
-    ) && query
-        .tokens()
-        .take(TOKENS_MAX)
-        .any(|token| token.is_any(&KINDS));
-    defines_program.then_some(query.text)
+    );
+    let names_program = || {
+        query
+            .tokens()
+            .take(TOKENS_MAX)
+            .any(|token| token.is_any(&KINDS))
+    };
+    let calls_connection_id = || {
+        let mut pairs = query.tokens().pairs();
+        pairs.any(|(name, next)| name.is_word("connection_id") && next == SqlToken::Symbol(b'('))
+    };
+    (is_definition && (names_program() || calls_connection_id())).then_some(query.text)
 }
 
 /// Returns the connection id and commit time of a transaction that is a standalone statement.

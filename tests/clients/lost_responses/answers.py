@@ -1,6 +1,6 @@
 """Compares the server's responses to many statements with those that the proxy reconstructs after a crash.
 
-Usage: answers.py PORT CA_FILE
+Usage: answers.py PORT CA_FILE SEED
 
 1. Each statement runs normally in a separate schema, and its response is recorded.
 2. The script sets up a second schema and a new session for each statement.
@@ -8,10 +8,11 @@ Usage: answers.py PORT CA_FILE
    waits for a line of input.
 4. All statements run concurrently in their second schemas, while the test kills the primary.
 5. It prints one tab-separated line per statement: `same` if the responses should be equal, `told` if an error with
-   the GTID is expected or `unknown` if one without it, the statement, the recorded response, and the response after
+   the GTID is expected, `unknown` if one without it, or `any` for a generated case, the statement, the recorded response, and the response after
    the crash.
 """
 
+import random
 import re
 import sys
 import threading
@@ -22,7 +23,8 @@ import pymysql
 # The error for a lost connection names a GTID only if that transaction was committed.
 GTID = re.compile(r"[0-9a-f-]{36}:\w")
 
-PORT, CA = int(sys.argv[1]), sys.argv[2]
+PORT, CA, SEED = int(sys.argv[1]), sys.argv[2], int(sys.argv[3])
+GENERATED_CASES = 150
 FOUND_ROWS = 2
 CREATE_TABLE = "CREATE TABLE t (id INT AUTO_INCREMENT PRIMARY KEY, v INT, s VARCHAR(400))"
 FOUR_ROWS = [CREATE_TABLE, "INSERT INTO t (v) VALUES (1), (2), (3), (3)"]
@@ -69,14 +71,12 @@ RECONSTRUCTED = [
     (FOUR_ROWS, "INSERT INTO t SET id = 2, v = 1 ON DUPLICATE KEY UPDATE id = 40, v = 5"),
     (TWO_KEYS, "INSERT INTO t (v) VALUES (2) AS new ON DUPLICATE KEY UPDATE w = new.v + 5"),
     (NO_AUTO_INCREMENT, "INSERT INTO t VALUES (1, 1) ON DUPLICATE KEY UPDATE v = v + 1"),
-    (NO_AUTO_INCREMENT, "INSERT INTO t VALUES (1, 1), (2, 7), (3, 3), (3, 4) ON DUPLICATE KEY UPDATE v = VALUES(v)"),
     (FOUR_ROWS, "REPLACE INTO t (id, v) VALUES (1, 5)"),
     (TWO_KEYS, "REPLACE INTO t (v) VALUES (2)"),
     (TWO_KEYS, "REPLACE INTO t VALUES (1, 2, 9)"),
     (TWO_KEYS, "REPLACE INTO t SET id = 1, v = 7"),
     (NO_AUTO_INCREMENT, "INSERT INTO t VALUES (5, 5)"),
     (NO_AUTO_INCREMENT, "INSERT INTO t VALUES (5, 5), (6, 6)"),
-    (with_trigger("AFTER", "INSERT"), "INSERT INTO t (v) VALUES (1), (2)"),
     (with_trigger("AFTER", "UPDATE"), "UPDATE t SET v = 3"),
     (with_trigger("AFTER", "DELETE"), "DELETE FROM t WHERE v = 3"),
     (["CREATE TABLE t (v INT, id BIGINT UNSIGNED AUTO_INCREMENT, KEY (id)) AUTO_INCREMENT = 18446744073709551000"],
@@ -114,6 +114,8 @@ RECONSTRUCTED = [
 ]
 # Statements whose response cannot be reconstructed. The client gets an error that names the committed GTID.
 GTID_ONLY = [
+    (NO_AUTO_INCREMENT, "INSERT INTO t VALUES (1, 1), (2, 7), (3, 3), (3, 4) ON DUPLICATE KEY UPDATE v = VALUES(v)"),
+    (with_trigger("AFTER", "INSERT"), "INSERT INTO t (v) VALUES (1), (2)"),
     (TWO_KEYS, "INSERT INTO t (v) VALUES (2) ON DUPLICATE KEY UPDATE w = `last_insert_id`(55)"),
     (FOUR_ROWS, "INSERT IGNORE INTO t (v) VALUES (1)"),
     (FOUR_ROWS, "INSERT INTO t VALUES (NULL, 1, 'a'), (90, 1, 'a')"),
@@ -136,6 +138,9 @@ class Case:
     """A statement under test, with its schema setup and the options of its session."""
 
     def __init__(self, is_reconstructed, setup, statement, before=(), flags=0, values=None):
+        # The proxy knows the tables with triggers only by their names, without schemas.
+        if any("TRIGGER" in step for step in setup):
+            statement, *setup = (re.sub(r"\bt\b", "triggered", sql) for sql in [statement, *setup])
         self.is_reconstructed, self.setup, self.statement = is_reconstructed, setup, statement
         self.before, self.flags, self.values = before, flags, values
 
@@ -182,7 +187,38 @@ class Case:
             self.run()
 
 
+def generate_case(rng):
+    """Returns a write whose response must be MySQL's, or an error."""
+    columns = [
+        rng.choice(["id INT PRIMARY KEY", "id INT AUTO_INCREMENT PRIMARY KEY"]),
+        rng.choice(["v INT", "v INT UNIQUE", "v INT DEFAULT 4", "v TINYINT NOT NULL DEFAULT 0"]),
+        rng.choice(["s VARCHAR(9)", "s VARCHAR(9) DEFAULT 'none'", "s VARCHAR(9) DEFAULT (UPPER('a'))"]),
+        *rng.sample(["at TIMESTAMP(6) NULL ON UPDATE NOW(6)", "g INT AS (v + 1)", "h INT INVISIBLE DEFAULT 1"], rng.randrange(3)),
+    ]
+    setup = [f"CREATE TABLE t ({', '.join(columns)})", "INSERT INTO t (id, v, s) VALUES (1, 1, NULL), (2, 2, NULL), (3, 3, 'a')"]
+    if rng.random() < 0.3:
+        event, body = rng.choice([
+            ("INSERT", "NEW.id = 50 + NEW.v"), ("INSERT", "NEW.id = 0"), ("INSERT", "NEW.s = NULL"), ("UPDATE", "NEW.v = OLD.v"),
+        ])
+        setup.append(f"CREATE TRIGGER g BEFORE {event} ON t FOR EACH ROW SET {body}")
+    choices = {"id": ["NULL", "0", "1", "2", "7", "'8'"], "v": ["1", "2", "5", "6", "DEFAULT"], "s": ["NULL", "'a'", "DEFAULT"]}
+    names = rng.choice([["id", "v", "s"], ["id", "v"], ["v", "s"], ["v"]])
+    rows = (", ".join(rng.choice(choices[name]) for name in names) for _ in range(rng.choice([1, 1, 3])))
+    values = f"INTO t ({', '.join(names)}) VALUES ({'), ('.join(rows)})"
+    change = rng.choice(["v = v + 10", "v = 2", "s = NULL", "s = 'A', v = v", "id = id + 20"])
+    upsert = rng.choice([change, "v = VALUES(v), s = VALUES(s)"])
+    condition = rng.choice(["id = 2", "id > 1", "s IS NULL", "TRUE"])
+    statement = rng.choice([
+        f"INSERT {values}", f"REPLACE {values}", *[f"INSERT {values} ON DUPLICATE KEY UPDATE {upsert}"] * 2,
+        f"UPDATE t SET {change} WHERE {condition}", f"DELETE FROM t WHERE {condition}",
+    ])
+    mode = rng.choice(["DEFAULT", "''", "'NO_AUTO_VALUE_ON_ZERO'"])
+    return Case("any", setup, statement, [f"SET sql_mode = {mode}"], rng.choice([0, 0, FOUND_ROWS]))
+
+
 def all_cases():
+    rng = random.Random(SEED)
+    yield from (generate_case(rng) for _ in range(GENERATED_CASES))
     yield from (Case(True, *args) for args in RECONSTRUCTED)
     yield from (Case(False, *args) for args in GTID_ONLY)
     yield from (Case(None, *args) for args in UNKNOWN)
@@ -208,16 +244,19 @@ def count_transactions(root):
 def main():
     options = {"ssl_ca": CA, "ssl_verify_identity": True}
     root = pymysql.connect(host="127.0.0.1", port=PORT, user="app", password="app", autocommit=True, **options)
-    cases, count, recorded = list(all_cases()), 0, []
-    for number, case in enumerate(cases):
+    cases, count, recorded = [], 0, []
+    for number, case in enumerate(all_cases()):
         case.open(f"given_{number}", root)
         before = count_transactions(root)
         case.run()
+        case.session.close()
+        if case.is_reconstructed == "any" and count_transactions(root) == before:
+            continue
+        cases.append(case)
         # A prepared statement blocks on the response to COM_STMT_PREPARE, so it commits nothing before the crash.
         if not case.values:
             count += count_transactions(root) - before
         recorded.append(case.response)
-        case.session.close()
         case.open(f"lost_{number}", root)
     print("ready", count, flush=True)
     sys.stdin.readline()
@@ -227,8 +266,8 @@ def main():
     for thread in threads:
         thread.join()
     for case, response in zip(cases, recorded):
-        expected = {True: "same", False: "told", None: "unknown"}[case.is_reconstructed]
-        print(expected, case.statement, response, case.response, sep="\t", flush=True)
+        expected = {True: "same", False: "told", None: "unknown", "any": "any"}[case.is_reconstructed]
+        print(expected, [case.statement, case.setup, case.before, case.flags], response, case.response, sep="\t", flush=True)
 
 
 main()

@@ -40,6 +40,7 @@ async fn response_is_reconstructed_from_the_log() {
         .arg(script)
         .arg(cluster.node(client_node).ports.read_write.to_string())
         .arg(certs.path().join("certs/ca.pem"))
+        .arg(quorate_tests::test_seed(1).to_string())
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()
@@ -89,14 +90,17 @@ async fn response_is_reconstructed_from_the_log() {
     println!("{} statements, {count} transactions", lines.len());
     let not_reconstructed = lines.iter().filter(|line| {
         (line.starts_with("same") && line.ends_with(COMMITTED_ERROR))
-            || (!line.starts_with("unknown") && line.ends_with(UNKNOWN_ERROR))
+            || (!line.starts_with("unknown")
+                && !line.starts_with("any")
+                && line.ends_with(UNKNOWN_ERROR))
     });
     let not_reconstructed: Vec<_> = not_reconstructed.collect();
     println!("reconstructible responses that were returned as errors: {not_reconstructed:#?}");
     assert!(not_reconstructed.len() <= MAX_NOT_RECONSTRUCTED);
     let wrong: Vec<_> = lines.iter().filter(|line| !is_acceptable(line)).collect();
     assert!(wrong.is_empty(), "{wrong:#?}");
-    assert!(lines.len() > 50, "{lines:#?}");
+    let is_rebuilt = |line: &&String| line.starts_with("any") && !line.contains("[2013");
+    assert!(lines.iter().filter(is_rebuilt).count() > 20, "{lines:#?}");
     cluster.stop();
 }
 
@@ -114,6 +118,7 @@ async fn start_cluster() -> (Cluster, TempDir) {
     let mut root = cluster.node(primary).root().await;
     root.run_all(&[
         "SET GLOBAL log_bin_trust_function_creators = ON",
+        "SET GLOBAL max_connections = 500",
         "GRANT ALL ON *.* TO app WITH GRANT OPTION",
     ])
     .await;
@@ -125,7 +130,7 @@ async fn start_cluster() -> (Cluster, TempDir) {
 fn is_acceptable(line: &str) -> bool {
     match line.split('\t').collect::<Vec<_>>()[..] {
         [_, _, _, UNKNOWN_ERROR] => true,
-        ["same", _, recorded, after_crash] => {
+        ["same" | "any", _, recorded, after_crash] => {
             recorded == after_crash || after_crash == COMMITTED_ERROR
         }
         ["told", _, _, after_crash] => after_crash == COMMITTED_ERROR,

@@ -10,13 +10,16 @@ use regex::bytes::{RegexSet, RegexSetBuilder};
 
 use crate::session::admin::{AdminSession, AdminSessionError};
 
-/// The query for the rows of [`StoredObject`]. A trigger is listed under the name of its table.
+/// The query for the rows of [`StoredObject`]. A trigger, and a default that depends on the connection, are listed
+/// under the name of their table.
 const STORED_OBJECTS_SQL: &str = "SELECT ROUTINE_NAME, ROUTINE_DEFINITION, ROUTINE_TYPE = 'PROCEDURE' \
     FROM information_schema.ROUTINES WHERE ROUTINE_SCHEMA <> 'sys' \
     UNION ALL SELECT EVENT_OBJECT_TABLE, ACTION_STATEMENT, 0 \
     FROM information_schema.TRIGGERS WHERE TRIGGER_SCHEMA <> 'sys' \
     UNION ALL SELECT TABLE_NAME, VIEW_DEFINITION, 0 \
-    FROM information_schema.VIEWS WHERE TABLE_SCHEMA <> 'sys'";
+    FROM information_schema.VIEWS WHERE TABLE_SCHEMA <> 'sys' \
+    UNION ALL SELECT TABLE_NAME, CONVERT(COLUMN_DEFAULT USING utf8mb4), 0 \
+    FROM information_schema.COLUMNS WHERE COLUMN_DEFAULT LIKE '%connection_id(%'";
 
 /// A regular expression for SQL that changes session state without being reported by MySQL's
 /// session state trackers, or that hides the session's commits from the proxy's search of the log.

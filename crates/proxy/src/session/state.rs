@@ -669,7 +669,7 @@ impl SessionState {
 
     /// Returns whether the last statement can only have changed rows: its text has no effect on the
     /// session, and it ran no stored program.
-    pub(super) fn changed_only_rows(&self) -> bool {
+    pub(crate) fn changed_only_rows(&self) -> bool {
         let (info, dialect) = (self.command.info(), self.dialect());
         let text = self.command.complete().and_then(|_| self.last_text());
         info.transaction.commit == StatementCommitBehavior::Transactional

@@ -59,6 +59,8 @@ pub(crate) struct TransactionEffect {
     pub(crate) sets_autocommit: bool,
     pub(crate) sets_access_mode: bool,
     pub(crate) may_set_savepoint: bool,
+    /// Whether the command runs statements that its text does not show, which may open a transaction.
+    pub(crate) hides_statements: bool,
     has_several_statements: bool,
 }
 
@@ -82,7 +84,8 @@ impl TransactionEffect {
                 effect.commit = StatementCommitBehavior::Transactional;
             }
             Set => effect.sets_autocommit = contains_ignore_case(text, b"autocommit"),
-            Call => effect.may_set_savepoint = true,
+            Call => (effect.may_set_savepoint, effect.hides_statements) = (true, true),
+            StatementKind::Prepare => effect.hides_statements = true,
             Begin | Commit | Rollback | Savepoint | Xa => {
                 /// The length of `ROLLBACK WORK AND NO CHAIN NO RELEASE`, and one more.
                 const MAX_TOKENS: usize = 8;
@@ -156,6 +159,7 @@ impl TransactionEffect {
             sets_autocommit: self.sets_autocommit || next.sets_autocommit,
             sets_access_mode: self.sets_access_mode || next.sets_access_mode,
             may_set_savepoint: self.may_set_savepoint || next.may_set_savepoint,
+            hides_statements: self.hides_statements || next.hides_statements,
             has_several_statements: true,
         }
     }
@@ -172,6 +176,7 @@ impl TransactionEffect {
             plain_begin: None,
             sets_access_mode: false,
             may_set_savepoint: false,
+            hides_statements: false,
             ..self
         }
     }

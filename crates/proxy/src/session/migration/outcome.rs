@@ -18,6 +18,8 @@ use crate::sql::analysis::StatementKind;
 use crate::sql::transaction::{StatementCommitBehavior, TransactionRole};
 use crate::{Cancellation, LoggedCommit, TicketedConnection};
 
+const CALL_INTERRUPTED: &str = "Quorate: the server changed during the call, which has committed nothing. Reconnect to continue.";
+
 /// The response that a client receives once its session has migrated.
 pub(super) enum PlannedResponse {
     Nothing,
@@ -116,6 +118,11 @@ pub(super) async fn respond_from_log(
     match gtids.as_slice() {
         // No transaction of the command is in the log, and none can be accepted any more.
         [] if cancellation == Some(Cancellation::Connection) => return Err(CloseReason::Killed),
+        // After an error, the rest of that transaction would commit statement by statement.
+        [] if state.may_hide_transaction() => {
+            let label = relay.port.server_lost_error().0;
+            return Err(CloseReason::WithError(label, CALL_INTERRUPTED.to_owned()));
+        }
         [] if cancellation.is_some() && state.is_cancellable(state.command.stored()) => match retry
         {
             // The main loop reports the cancellation, once an empty transaction has begun again.
@@ -210,6 +217,24 @@ mod tests {
             let accepted: Vec<_> = (1..).zip(marks).map(commit).collect();
             let gtids = commits_of_command(&state, &accepted);
             assert_eq!(gtids.is_some(), is_known, "{text} {marks:?}");
+        }
+    }
+
+    #[test]
+    fn only_a_call_outside_a_transaction_may_hide_one() {
+        for (status, text, expected) in [
+            (AUTOCOMMIT, "CALL p()", true),
+            (AUTOCOMMIT, "DO 0; call p", true),
+            (AUTOCOMMIT, "EXECUTE s", true),
+            (AUTOCOMMIT, "BEGIN; CALL p()", false),
+            (AUTOCOMMIT, "TRUNCATE t", false),
+            (0, "CALL p()", false),
+        ] {
+            assert_eq!(
+                in_flight(status, text, None).may_hide_transaction(),
+                expected,
+                "{text}"
+            );
         }
     }
 

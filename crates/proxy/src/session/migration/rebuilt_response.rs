@@ -59,6 +59,10 @@ pub(super) async fn rebuild_response(
     let auto_increment = AutoIncrementInfo::fetch(server, Some(table.schema()), table.name());
     let auto_increment = timeout(LOGIN_STEP_TIMEOUT, auto_increment).await;
     let (id, is_generated) = insert_id(insert, table, &auto_increment.ok()??)?;
+    // A trigger can replace the id, or have it generated.
+    if id != 0 && !state.changed_only_rows() {
+        return None;
+    }
     if is_generated {
         // Otherwise the session's next `LAST_INSERT_ID()` would return an older value.
         let set = set_insert_id(server, id);
@@ -97,7 +101,7 @@ fn affected_rows(
     };
     let table = target_table_effects(name, effects)?;
     if let Some(insert) = insert {
-        return inserted_rows(insert, table, counts_found);
+        return inserted_rows(insert, table);
     }
     let rows = match statement {
         AutocommitStatement::Update(_) => table.updated,
@@ -109,21 +113,17 @@ fn affected_rows(
 }
 
 /// Returns the affected row count of an `INSERT` or a `REPLACE`, in which a changed row counts twice.
-fn inserted_rows(
-    insert: &InsertStatement,
-    table: &TableAffectedRows,
-    counts_found: bool,
-) -> Option<u64> {
+fn inserted_rows(insert: &InsertStatement, table: &TableAffectedRows) -> Option<u64> {
     let (written, is_single) = (
         table.inserted + table.updated,
         insert.values.single_row().is_some(),
     );
     let is_certain = match (insert.replaces, insert.may_update) {
         _ if is_single && written != 1 => false,
-        // Among several rows, one that replaces its equal counts without being logged.
-        (true, _) => is_single && (table.deleted == 0 || !table.may_cascade),
-        // With `CLIENT_FOUND_ROWS`, so does a row that an update leaves as it is.
-        (false, true) => table.deleted == 0 && (is_single || !counts_found && !table.may_cascade),
+        // Among several rows, one that stays as it is may count without being logged.
+        (_, true) if !is_single => false,
+        (true, _) => table.deleted == 0 || !table.may_cascade,
+        (false, true) => table.deleted == 0,
         (false, false) => table.deleted == 0 && table.updated == 0 && written > 0,
     };
     is_certain.then_some(table.inserted + table.deleted + 2 * table.updated)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::SessionState;
 use super::lost_transaction::{LostTransactionResponse, RefusalScope};
 use crate::packets::error_packet::PDO_COMMIT;
-use crate::packets::protocol::{COM_QUERY, COM_STMT_EXECUTE};
+use crate::packets::protocol::{COM_QUERY, COM_STMT_EXECUTE, COM_STMT_PREPARE};
 use crate::sql::analysis::StatementInfo;
 use crate::sql::transaction::{StatementCommitBehavior, TransactionEffect, TransactionRole};
 
@@ -84,6 +84,13 @@ impl SessionState {
             || !info.defines_routine && info.transaction.leaves_autocommit()
     }
 
+    /// Returns whether the command in flight may have opened a transaction of which only the client knows.
+    pub(crate) fn may_hide_transaction(&self) -> bool {
+        self.command.info().transaction.hides_statements
+            && self.command.code() != Some(COM_STMT_PREPARE)
+            && !self.expects_open_transaction()
+    }
+
     /// Returns the commands that may belong to the transaction of the command in flight, if that fails.
     /// `has_pipelined` is whether the client has sent a further command before it could know of the error.
     pub(crate) fn refusal_scope(
@@ -92,7 +99,6 @@ impl SessionState {
         has_pipelined: bool,
     ) -> RefusalScope {
         let is_open = self.expects_open_transaction();
-        // A procedure can open a transaction that its call does not show.
         let may_be_open = is_open
             || self.status.is_transaction_lost()
             || self.command.info().transaction.commit == StatementCommitBehavior::Unknown;

@@ -64,9 +64,8 @@ fn counts_only_rows_of_target_table() {
     const UPSERT: &str = "INSERT INTO t VALUES (1) ON DUPLICATE KEY UPDATE a = 2";
     const UPSERTS: &str = "INSERT INTO t VALUES (1), (2) ON DUPLICATE KEY UPDATE a = 2";
     let both: Rows<'_> = &[("t", insert, 1), ("t", update, 1)];
-    let changing: [(&str, Rows<'_>, u64); 5] = [
+    let changing: [(&str, Rows<'_>, u64); 4] = [
         (UPSERT, &[("t", update, 1)], 2),
-        (UPSERTS, both, 3),
         (
             "INSERT t SET a = 1 ON DUPLICATE KEY UPDATE a = 2, b = 3",
             &[("t", update, 1)],
@@ -86,7 +85,7 @@ fn counts_only_rows_of_target_table() {
     for (text, rows, expected) in changing {
         assert_eq!(counted(text, rows), Some(expected), "{text} {rows:?}");
     }
-    assert_eq!(affected_rows(&parse(UPSERTS), &effects(both), true), None);
+    assert_eq!(affected_rows(&parse(UPSERTS), &effects(both), false), None);
     let uncertain: [(&str, Rows<'_>); 7] = [
         ("DELETE FROM v", &[("t", delete, 3)]),
         ("DELETE FROM other.t", &[("t", delete, 3)]),
