@@ -6,4 +6,5 @@ mod dashboard;
 mod idle_connections;
 mod node_health;
 mod prometheus;
+mod secrecy;
 mod status_accuracy;

@@ -8,9 +8,9 @@ use crate::cursor::{Cursor, ParseError, lossy_string};
 /// terminator.
 const MESSAGE_BYTES_MAX: usize = 511;
 
-/// An error reported by a MySQL server in an ERR packet.
+/// An error reported by a MySQL server in an ERR packet. Only `message` has the values that it may quote.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{message} (error {code}, {state})")]
+#[error("{} (error {code}, {state})", quorate_types::without_values(.message))]
 pub struct ServerError {
     pub code: u16,
     /// The five-character SQLSTATE, or `HY000` if the server sent none.

@@ -13,7 +13,10 @@ use crate::certificate::PeerCertificate;
 pub struct CallerIdentity {
     pub(crate) certificate: Option<PeerCertificate>,
     pub(crate) address: Option<IpAddr>,
+    pub(crate) port: u16,
     pub(crate) is_cli: bool,
+    /// Whether a client without a certificate is neither root nor the user of this process.
+    pub(crate) is_other_user: bool,
 }
 
 impl CallerIdentity {
@@ -37,11 +40,11 @@ impl CallerIdentity {
     }
 
     /// Returns whether the client may act as `node`: either its certificate was issued to that
-    /// node, or the connection does not use TLS.
+    /// node, or it is the local user without TLS.
     #[must_use]
     pub fn may_act_as(&self, node: NodeId) -> bool {
         let certificate = self.certificate.as_ref();
-        certificate.is_none_or(|certificate| certificate.is_node(node))
+        certificate.map_or(!self.is_other_user, |certificate| certificate.is_node(node))
     }
 
     /// Returns whether the client is known to be the `quorate` CLI and not a node. The CLI is
@@ -56,10 +59,10 @@ impl CallerIdentity {
     }
 
     /// Returns whether the client has a node certificate, as opposed to a monitoring or feed
-    /// consumer certificate from the same CA. Always true without TLS.
+    /// consumer certificate from the same CA. Without TLS, whether it is root or the node's user.
     #[must_use]
     pub fn is_any_node(&self) -> bool {
         let certificate = self.certificate.as_ref();
-        certificate.is_none_or(PeerCertificate::is_any_node)
+        certificate.map_or(!self.is_other_user, PeerCertificate::is_any_node)
     }
 }

@@ -234,6 +234,7 @@ impl ClusterTls {
             certificate: Some(certificate.clone()),
             address,
             is_cli,
+            ..CallerIdentity::default()
         };
         io.pending = pending;
         Ok((io, certificate))

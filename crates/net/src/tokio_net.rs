@@ -14,6 +14,7 @@ use futures_util::stream;
 use tokio::net::{TcpListener, TcpStream, UnixListener};
 
 use crate::bind_address::{BindAddress, interface_addresses};
+use crate::local_user::is_other_user;
 use crate::peer_addresses::PeerAddressCache;
 use crate::tcp_io::TcpIo;
 use crate::unix_io::UnixSocketIo;
@@ -92,10 +93,10 @@ impl Net for TokioNet {
                 let incoming = stream::unfold(listener, |listener| async move {
                     let accepted = accept_with_backoff(listener.accept()).await;
                     let next = accepted.and_then(|(stream, peer)| {
-                        Ok(BoxIo::from_peer(
-                            TcpIo::new(stream)?,
-                            peer.ip().to_canonical(),
-                        ))
+                        let mut io =
+                            BoxIo::from_peer(TcpIo::new(stream)?, peer.ip().to_canonical());
+                        io.caller.port = peer.port();
+                        Ok(io)
                     });
                     Some((next, listener))
                 });
@@ -108,7 +109,13 @@ impl Net for TokioNet {
                 let listener = UnixListener::bind(path).map_err(bind_error)?;
                 let incoming = stream::unfold(listener, |listener| async move {
                     let accepted = accept_with_backoff(listener.accept()).await;
-                    Some((accepted.map(|(stream, _)| BoxIo::new(stream)), listener))
+                    let next = accepted.map(|(stream, _)| {
+                        let user = stream.peer_cred().ok().map(|peer| peer.uid());
+                        let mut io = BoxIo::new(stream);
+                        io.caller.is_other_user = is_other_user(user);
+                        io
+                    });
+                    Some((next, listener))
                 });
                 Ok(Listener {
                     local: endpoint.clone(),

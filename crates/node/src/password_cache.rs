@@ -118,6 +118,7 @@ impl Passwords for PasswordCacheService {
             name: account.name,
             password_set_at: account.password_set_at,
             tls_requirement: account.tls_requirement,
+            locks_after_failures: account.locks_after_failures,
         }))
     }
 }

@@ -12,8 +12,12 @@ pub(crate) type RpcResult<T> = Result<Response<T>, Status>;
 /// or expose data. Other certificates of the cluster, such as those for monitoring, may only read
 /// the status.
 pub(crate) fn require_node_caller<T>(request: Request<T>) -> Result<T, Status> {
-    match CallerIdentity::from_request(&request).is_any_node() {
+    let caller = CallerIdentity::from_request(&request);
+    match caller.is_any_node() {
         true => Ok(request.into_inner()),
+        false if caller.common_name().is_none() => Err(Status::permission_denied(
+            "without a [tls] section, this user may only read the status; run the command as root or as the node's user",
+        )),
         false => Err(Status::permission_denied(
             "this certificate may only read the status; use a node's certificate for this request",
         )),

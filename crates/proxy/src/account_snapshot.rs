@@ -49,6 +49,8 @@ pub struct AccountSnapshot {
     pub password_set_at: String,
     /// The account's `REQUIRE` clause in an arbitrary encoding. Empty if it has none.
     pub tls_requirement: String,
+    /// Whether the account has `FAILED_LOGIN_ATTEMPTS`.
+    pub locks_after_failures: bool,
     /// Whether the session's password could not be checked, and trying a discarded one could lock the account.
     pub needs_all_hashes: bool,
     /// The hash of the password that the session has used, if it is known. Only that one is needed then.
@@ -102,6 +104,7 @@ mod tests {
 
     fn snapshot(name: &str, hashes: &[&str], set_at: &str, tls: &str) -> AccountSnapshot {
         AccountSnapshot {
+            locks_after_failures: false,
             needs_all_hashes: false,
             used_hash: None,
             name: name.to_owned(),

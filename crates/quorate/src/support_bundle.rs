@@ -29,8 +29,7 @@ use self::bundle::{SupportBundleContents, SupportBundleManifest};
 /// Run this on a node to include its config and logs. It also works while the cluster is down:
 /// manifest.json in the bundle lists what could not be collected, and why. Keys, password files and
 /// data files are never included, and secrets in the config are redacted. Logs can still contain
-/// host names, table names and fragments of SQL with their values, so read them before you share
-/// the file.
+/// the names of hosts, users and tables, so read them before you share the file.
 #[derive(Debug, clap::Args)]
 pub(crate) struct SupportBundleArgs {
     /// The tar file to create, which must not exist [default: quorate-support-DATE-TIME.tar].

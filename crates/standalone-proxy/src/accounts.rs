@@ -74,6 +74,7 @@ fn to_snapshot(account: ProxyAccountReply) -> AccountSnapshot {
         password_hashes: account.password_digests,
         password_set_at: account.password_set_at,
         tls_requirement: account.tls_requirement,
+        locks_after_failures: account.locks_after_failures,
         needs_all_hashes: account.locks_after_failures,
         used_hash: None,
     }

@@ -394,7 +394,7 @@ pub struct SchemaChangeProgress {
     pub id: u64,
     /// The name of the table, qualified with its schema.
     pub table: String,
-    /// The part of the statement that follows `ALTER TABLE name`.
+    /// The part of the statement that follows `ALTER TABLE name`, without its literals.
     pub change: String,
     /// The number of rows copied so far. `rows_in_all` is the estimated total.
     pub rows: u64,

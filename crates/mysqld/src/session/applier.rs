@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quorate_mysql_wire::QueryResult;
+use quorate_types::without_values;
 
 use crate::session::admin::{AdminSession, AdminSessionError, quote};
 use crate::session::process_list::ProcessListEntry;
@@ -49,7 +50,10 @@ impl AdminSession {
         let number = |text: Option<String>| text.and_then(|text| text.parse().ok()).unwrap_or(0);
         let message = status.value_by_name("Last_SQL_Error").unwrap_or_default();
         let is_running = status.value_by_name("Replica_SQL_Running").as_deref() == Some("Yes");
-        let coordinator_error = (number(status.value_by_name("Last_SQL_Errno")), message);
+        let coordinator_error = (
+            number(status.value_by_name("Last_SQL_Errno")),
+            without_values(&message),
+        );
         if is_running || coordinator_error.1.is_empty() {
             return Ok(coordinator_error);
         }
@@ -60,7 +64,8 @@ impl AdminSession {
             Ok(result) => {
                 let worker_error = result.rows.first().and_then(|row| {
                     let message = row.text(0).filter(|message| !message.is_empty())?;
-                    Some((number(row.text(1)), shorten_worker_error(&message)))
+                    let number = number(row.text(1));
+                    Some((number, shorten_worker_error(&message, number)))
                 });
                 Ok(worker_error.unwrap_or(coordinator_error))
             }
@@ -127,11 +132,13 @@ impl AdminSession {
     }
 }
 
-/// Shortens an applier worker's error: removes repeated parts, password hashes, and positions in
+/// Shortens an applier worker's error: removes repeated parts, values, and positions in
 /// the feed's virtual binlog files.
-fn shorten_worker_error(error: &str) -> String {
-    // Drop everything from `IDENTIFIED` on, because it contains a password hash.
-    let error = error.split(" IDENTIFIED ").next().unwrap_or_default();
+fn shorten_worker_error(full: &str, number: u16) -> String {
+    let mut error = without_values(full);
+    if error != full {
+        error = format!("{error}, Error_code: {number}");
+    }
     let mut parts: Vec<&str> = Vec::new();
     for part in error.split("; ") {
         let part = part.split(" at source log ").next().unwrap_or_default();
@@ -156,12 +163,16 @@ mod tests {
                      end_log_pos 4781";
         let expected = "Worker 2 failed executing transaction '4ef43745-fcfa-11f1-a331-02fc00000001:18'; Could \
                         not execute Update_rows event on table v1.a; Can't find record in 'a', Error_code: 1032";
-        assert_eq!(shorten_worker_error(error), expected);
+        assert_eq!(shorten_worker_error(error, 1032), expected);
+        let duplicate =
+            "on table a.t; Duplicate entry '3' for key 't.k', Error_code: 1062; handler error";
+        let expected = "on table a.t; Duplicate entry … for key 't.k', Error_code: 1062";
+        assert_eq!(shorten_worker_error(duplicate, 1062), expected);
         let with_hash =
             "Query: 'CREATE USER 'a'@'%' IDENTIFIED WITH 'caching_sha2_password' AS '$A$005$; x''";
         assert_eq!(
-            shorten_worker_error(with_hash),
-            "Query: 'CREATE USER 'a'@'%'"
+            shorten_worker_error(with_hash, 1396),
+            "Query: …, Error_code: 1396"
         );
     }
 }

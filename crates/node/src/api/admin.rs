@@ -153,13 +153,19 @@ impl Admin for AdminService {
         ))
     }
 
-    async fn node_status(&self, _: Request<NodeStatusRequest>) -> RpcResult<NodeStatusReply> {
+    async fn node_status(&self, request: Request<NodeStatusRequest>) -> RpcResult<NodeStatusReply> {
+        // The report has the key at which the consistency check continues.
+        require_node_caller(request)?;
         Ok(Response::new(self.own_view.report()))
     }
 
     type WatchNodeStatusStream = StatusStream;
 
-    async fn watch_node_status(&self, _: Request<NodeStatusRequest>) -> RpcResult<StatusStream> {
+    async fn watch_node_status(
+        &self,
+        request: Request<NodeStatusRequest>,
+    ) -> RpcResult<StatusStream> {
+        require_node_caller(request)?;
         let (own_view, serving) = (self.own_view.clone(), self.context.serving.clone());
         let stream = status_stream::serve(
             self.context.clock.timers,

@@ -29,7 +29,8 @@ pub(super) fn identify_requester(
 
 /// Describes an online schema change request for the timeline.
 pub(super) fn describe_alter_request(request: &AlterTableRequest) -> String {
-    let (schema, table, change) = (&request.schema, &request.table, &request.change);
+    let (schema, table) = (&request.schema, &request.table);
+    let change = quorate_sql::without_literals(&request.change);
     match request.order() {
         AlterOrder::Start => sanitize(&format!("alter {schema}.{table}: {change}")),
         AlterOrder::Pause => "pause the online schema change".to_owned(),

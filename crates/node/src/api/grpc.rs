@@ -25,7 +25,7 @@ use tonic::transport::server::Connected;
 
 use crate::api::admin::AdminService;
 use crate::api::catalog::CatalogService;
-use crate::core::peers::handshakes::accept_tls;
+use crate::core::peers::handshakes::authenticate;
 use crate::fresh_reads::ReplicaCatchUpWaitService;
 use crate::interruptions::InterruptionsService;
 use crate::outcome::service::CommitOutcomeService;
@@ -80,7 +80,7 @@ impl GrpcServer {
             .add_service(statements)
             .add_service(PasswordsServer::new(passwords));
         let (to_commands, commands) = mpsc::channel(CLI_CONNECTION_BACKLOG);
-        let nodes = accept_tls(listener.incoming, tls).filter_map(move |io| {
+        let nodes = authenticate(listener.incoming, listener.local, tls).filter_map(move |io| {
             // The client has shown its certificate or, without TLS, is on this machine.
             if let Ok(io) = &io {
                 io.pending_slot().release_on_input();

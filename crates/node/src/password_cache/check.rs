@@ -157,7 +157,7 @@ impl MysqlPasswordVerifier {
             name: reply.name,
             password_set_at: reply.password_set_at,
             tls_requirement: reply.tls_requirement,
-            ..ClientAccount::default()
+            locks_after_failures: reply.locks_after_failures,
         })
     }
 
@@ -228,6 +228,7 @@ fn to_snapshot(account: ClientAccount) -> AccountSnapshot {
             password_hashes: account.password_hashes,
             password_set_at: account.password_set_at,
             tls_requirement: account.tls_requirement,
+            locks_after_failures: account.locks_after_failures,
             needs_all_hashes: false,
             used_hash: None,
         },

@@ -31,7 +31,7 @@ use crate::announce::serve_unjoined;
 use crate::api::export::ExportStreamItem;
 use crate::api::installation::InstallationStream;
 use crate::api::metrics::waiting_node_registry;
-use crate::core::peers::handshakes::accept_tls;
+use crate::core::peers::handshakes::{accept_tls, authenticate};
 use crate::http::{HealthCheckError, StatusSource};
 use crate::rpc::RpcResult;
 use crate::start::listeners::Listeners;
@@ -141,7 +141,11 @@ impl UnjoinedNodeService {
         let grpc = tonic::transport::Server::builder()
             .add_service(AdminServer::new(self.clone()))
             .serve_with_incoming_shutdown(
-                accept_tls(&mut listeners.grpc.incoming, grpc_tls),
+                authenticate(
+                    &mut listeners.grpc.incoming,
+                    listeners.grpc.local.clone(),
+                    grpc_tls,
+                ),
                 async {
                     let _ = stopped.await;
                 },

@@ -122,8 +122,8 @@ impl ClientAccount {
 
 /// The result of relaying a client's authentication to a server.
 pub(crate) enum AuthOutcome {
-    /// The server accepted the login.
-    Success(ClientAccount),
+    /// The server accepted the login. Holds the unsent OK packet.
+    Success(ClientAccount, Vec<u8>),
     /// The server was lost during authentication, so the login has to be completed elsewhere.
     ServerLost(PendingLogin),
     /// The server declined the client for a reason that may not apply to other servers. The error
@@ -147,7 +147,7 @@ pub(crate) struct PendingLogin {
     is_sha2: bool,
     has_socket_tls: bool,
     /// The sequence ID that the client expects on the next packet.
-    sequence: u8,
+    pub(crate) sequence: u8,
 }
 
 impl PendingLogin {
@@ -360,11 +360,6 @@ impl<W: PumpHooks, O: Future<Output = ()>> AuthRelay<'_, W, O> {
                 Some(Err(_)) | None => return Ok(AuthOutcome::ServerLost(login)),
             }
         }
-        write(
-            self.client,
-            &ok_for_client(ok, handshake.client_capabilities),
-        )
-        .await?;
         self.hooks.on_sent_to_client(ok);
         if let Some(password) = &login.password {
             self.passwords
@@ -373,7 +368,8 @@ impl<W: PumpHooks, O: Future<Output = ()>> AuthRelay<'_, W, O> {
                 refusals.on_password_received(&login.account.login);
             }
         }
-        Ok(AuthOutcome::Success(login.account))
+        let ok = ok_for_client(ok, handshake.client_capabilities);
+        Ok(AuthOutcome::Success(login.account, ok))
     }
 
     /// Forwards a login error to the client, unless another server may still accept the client.

@@ -6,7 +6,7 @@ use std::pin::pin;
 
 use quorate_mysql_wire::{ConnectError, Credential};
 use quorate_types::Secret;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::error::{CloseReason, LoginFailure};
 use super::relay::SessionRelay;
@@ -16,14 +16,14 @@ use super::state::SessionState;
 use crate::backend::BackendPrimaryOrReplica;
 use crate::backend::find_primary::find_primary;
 use crate::backend::find_read_backend::{ReadBackendPreference, try_read_backends};
-use crate::backend::port_kind::RECONNECT_DELAY;
+use crate::backend::port_kind::{PortKind, RECONNECT_DELAY};
 use crate::gate::protocol::RequestedSessionKind;
 use crate::login::attributes::with_attribute;
 use crate::login::authenticate::{AuthOutcome, AuthRelay, ClientAccount, PendingLogin};
 use crate::login::read_greeting;
 use crate::packets::downgrade::downgrade_responses;
 use crate::packets::error_packet::ER_CON_COUNT_ERROR;
-use crate::packets::frames::{HEADER_BYTES, packet};
+use crate::packets::frames::{HEADER_BYTES, LOGIN_STEP_TIMEOUT, packet, write};
 use crate::packets::protocol::MIGRATION_CAPABILITIES;
 use crate::packets::response::error_code;
 use crate::pump::ForwardingStopReason;
@@ -93,10 +93,14 @@ async fn complete(
 ) -> Result<ClientAccount, CloseReason> {
     let proxy = relay.proxy;
     let (account, changed_server) = match outcome {
-        AuthOutcome::Success(account) => {
+        AuthOutcome::Success(account, ok) => {
             relay
                 .server
                 .on_login(proxy, &account, account.connection_id);
+            refuse_if_blocked(relay, &account, ok[HEADER_BYTES - 1]).await?;
+            write(&mut relay.client.io, &ok)
+                .await
+                .map_err(CloseReason::client_io)?;
             (account, false)
         }
         AuthOutcome::ServerLost(login) => (finish_interrupted(relay, login).await?, true),
@@ -118,6 +122,52 @@ async fn complete(
         downgrade_responses(&mut relay.client.io, client_capabilities, status);
     }
     Ok(account)
+}
+
+/// Ends a replica's login with the primary's error if the account is blocked there. Each server counts failed logins
+/// only in its memory, so nothing but a login shows that.
+async fn refuse_if_blocked(
+    relay: &mut SessionRelay<'_>,
+    account: &ClientAccount,
+    sequence: u8,
+) -> Result<(), CloseReason> {
+    const ER_ACCOUNT_BLOCKED: u16 = 3955;
+    let (proxy, served_by) = (relay.proxy, relay.server.served_by);
+    // A block ends with its primary.
+    if matches!(served_by, BackendPrimaryOrReplica::Primary(_))
+        || proxy.route.borrow().primary.is_none()
+    {
+        return Ok(());
+    }
+    let relogin = Relogin::new(proxy, relay.port, account);
+    relogin.record_account(served_by).await;
+    if !account
+        .snapshot
+        .get()
+        .is_some_and(|account| account.locks_after_failures)
+    {
+        return Ok(());
+    }
+    let login = async {
+        let (credential, state) = (relogin.credential().ok()?, SessionState::default());
+        let primary = PortKind::ReadWrite
+            .connect_first(proxy, account.peer)
+            .await
+            .ok()?;
+        relogin.open(primary, &credential, &state).await.err()
+    };
+    match timeout(LOGIN_STEP_TIMEOUT, Box::pin(login)).await {
+        Ok(Some(LoginFailure::Connect(ConnectError::Server(error))))
+            if error.code == ER_ACCOUNT_BLOCKED =>
+        {
+            let error = packet(sequence, &error.to_payload());
+            write(&mut relay.client.io, &error)
+                .await
+                .map_err(CloseReason::client_io)?;
+            Err(CloseReason::Silent("server"))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Returns the server's greeting. If the server is lost first, tries other servers until the wait
@@ -275,6 +325,7 @@ async fn confirm(
     relay: &mut SessionRelay<'_>,
     login: PendingLogin,
 ) -> Result<ClientAccount, CloseReason> {
+    refuse_if_blocked(relay, &login.account, login.sequence).await?;
     for packet in login.final_packets() {
         relay.send_to_client(&packet).await?;
     }

@@ -17,7 +17,7 @@ const SCRUBBED_LEN_MIN: usize = 8;
 const WORD_LEN_MAX: usize = 12;
 
 /// The config keys whose strings are paths, names or fixed values.
-const HARMLESS_KEYS: [&str; 21] = [
+const HARMLESS_KEYS: [&str; 22] = [
     "applications.alter_table",
     "applications.balancers",
     "applications.cert",
@@ -39,6 +39,7 @@ const HARMLESS_KEYS: [&str; 21] = [
     "tls.ca",
     "tls.cert",
     "tls.key",
+    "verify.unsafe_ignore",
 ];
 /// The config keys that hold an executable and its arguments. Only the executable is kept.
 const COMMAND_KEYS: [&str; 4] = [
@@ -164,8 +165,8 @@ fn redact_mysqld_option(option: &str, scrubber: &mut SecretRedactor) -> String {
     format!("{name}={REDACTED}")
 }
 
-/// Cuts off log lines at a clause that sets a password or its hash, and redacts URLs. mysqld logs
-/// an account statement that fails on a replica.
+/// Cuts off log lines at a value, or at a clause that sets a password or its hash, and redacts URLs. mysqld logs
+/// a statement that fails on a replica.
 pub(super) fn redact_log(log: &str) -> String {
     const CLAUSES: [&str; 6] = [
         "password '",
@@ -176,7 +177,19 @@ pub(super) fn redact_log(log: &str) -> String {
         "_password",
     ];
     let mut redacted = String::with_capacity(log.len());
+    let mut is_in_value = false;
     for line in log.lines().map(redact_urls) {
+        // A value can have line breaks. Every entry begins with its time, or is JSON.
+        let is_entry = line.starts_with('{')
+            || line
+                .get(..10)
+                .is_some_and(|date| date.parse::<chrono::NaiveDate>().is_ok());
+        if is_in_value && !is_entry {
+            continue;
+        }
+        let shown = quorate_types::without_values(&line);
+        is_in_value = shown != line;
+        let line = shown;
         let lowercase = line.to_ascii_lowercase();
         let ends = CLAUSES.iter().filter_map(|clause| {
             let mut ends = lowercase
@@ -283,8 +296,8 @@ mod tests {
 
     #[test]
     fn log_lines_end_before_a_password() {
-        let log = "Query: CREATE USER é IDENTIFIED WITH 'x' AS 'planted'\n\
-                   SOURCE_PASSWORD = 'planted'\nplugin caching_sha2_password failed";
+        let log = "SOURCE_PASSWORD = 'planted'\nCREATE USER é IDENTIFIED WITH 'x' AS 'planted'\n\
+                   2027-01-08 Duplicate entry 'planted\nplanted' for key 'k'\n2027-01-08 plugin caching_sha2_password failed";
         let text = redact_log(log);
         assert!(!text.contains("planted"), "{text}");
         assert!(text.contains("CREATE USER é") && text.ends_with("password failed\n"));

@@ -259,7 +259,10 @@ impl<L: CommittedLog> ChangedRowTracker<L> {
                 Some(XaOrUntrackedStatement::UntrackedStatement(statement))
                     if ShadowTableCopy::creates_empty_copy(&statement) => {}
                 Some(XaOrUntrackedStatement::UntrackedStatement(statement)) => {
-                    let statement: String = statement.chars().take(200).collect();
+                    let statement: String = quorate_sql::without_literals(&statement)
+                        .chars()
+                        .take(200)
+                        .collect();
                     let reason = OnlineAlterRejectionReason::UntrackedStatement { statement };
                     return Err(SchemaChangeError::fatal(reason));
                 }

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_mysql_wire::ServerError;
 use quorate_mysqld::TableName;
-use quorate_types::{SchemaChangeProgress, SchemaChangeSpec, error_chain};
+use quorate_sql::without_literals;
+use quorate_types::{SchemaChangeProgress, SchemaChangeSpec, error_chain, without_values};
 use serde::{Deserialize, Serialize};
 
 use crate::sql::{AlterError, ExpectedDefinitions, KeyText, OnlineAlterRejectionReason};
@@ -95,11 +96,11 @@ impl SchemaChangeOutcome {
         )
     }
 
-    /// Returns the failure message, or an empty string if the change succeeded.
+    /// Returns the failure message without values, or an empty string if the change succeeded.
     pub(super) fn failure_message(&self) -> String {
         match self {
             Self::Changed => String::new(),
-            Self::Failed(_, _, message) => message.clone(),
+            Self::Failed(_, _, message) => without_values(message),
         }
     }
 }
@@ -214,7 +215,7 @@ impl SchemaChangeState {
         SchemaChangeProgress {
             id: self.id,
             table: self.table_name().to_string(),
-            change: self.change.clone(),
+            change: without_literals(&self.change),
             rows: self.rows,
             // The total is an estimate and may be too low.
             rows_in_all: match self.copied {

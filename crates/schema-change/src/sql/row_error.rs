@@ -37,7 +37,7 @@ impl ShadowTableCopy {
             plain.message = text.to_owned();
         }
         if self.plain_alter_may_succeed(&plain) {
-            let detail = plain.message;
+            let detail = quorate_types::without_values(&plain.message);
             return Ok(OnlineAlterRejectionReason::RowNotReproducible { detail }.into());
         }
         let mut columns = self.plan.values.iter();

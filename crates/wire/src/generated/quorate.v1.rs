@@ -6986,6 +6986,9 @@ pub struct AccountReply {
     /// The account's `REQUIRE` clause in an arbitrary encoding. Empty if it has none.
     #[prost(string, tag = "10")]
     pub tls_requirement: ::prost::alloc::string::String,
+    /// Whether the account has `FAILED_LOGIN_ATTEMPTS`.
+    #[prost(bool, tag = "11")]
+    pub locks_after_failures: bool,
 }
 /// Generated client implementations.
 pub mod passwords_client {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
 use quorate_config::{Config, TlsConfig};
-use quorate_net::{BoxIo, ClusterTls, TlsError};
+use quorate_net::{BoxIo, ClusterTls, Endpoint, TlsError, identify_local_user};
 use tokio::time::timeout;
 
 /// The timeout for the TLS handshake of an incoming connection.
@@ -39,6 +39,24 @@ pub(crate) fn accept_tls(
         .map(handshake)
         .buffer_unordered(usize::MAX)
         .filter_map(std::future::ready)
+}
+
+/// Identifies the clients of the gRPC port at `local`: by their certificate, or without TLS by their user.
+pub(crate) fn authenticate(
+    incoming: impl Stream<Item = std::io::Result<BoxIo>>,
+    local: Endpoint,
+    tls: Option<ClusterTls>,
+) -> impl Stream<Item = std::io::Result<BoxIo>> {
+    let local = tls.is_none().then_some(local);
+    accept_tls(incoming, tls).then(move |mut io| {
+        let local = local.clone();
+        Box::pin(async move {
+            if let (Ok(io), Some(local)) = (&mut io, local) {
+                identify_local_user(io, &local).await;
+            }
+            io
+        })
+    })
 }
 
 /// Loads the certificates of `[tls]`, if they are configured.

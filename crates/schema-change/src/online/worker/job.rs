@@ -172,7 +172,8 @@ impl<'w> SchemaChangeJob<'w> {
                 }
             }
             if let Some(ended) = &self.copier.change.ended {
-                let (table, change) = (self.copier.change.table_name(), &self.copier.change.change);
+                let table = self.copier.change.table_name();
+                let change = quorate_sql::without_literals(&self.copier.change.change);
                 match ended.failure_message().as_str() {
                     "" => tracing::info!(%table, change, "online schema change completed"),
                     reason => {
