@@ -5,6 +5,7 @@ mod existing_replica;
 mod full_log;
 mod initial_copy;
 mod lagging_cluster;
+mod load;
 mod refusals;
 mod second_region;
 mod source_errors;

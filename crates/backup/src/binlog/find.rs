@@ -77,6 +77,36 @@ impl FindArgs {
     }
 }
 
+/// The search for one spelling of the table's name.
+struct TableSearch {
+    table: ChangeTrackedTable,
+    ranking: Ranking,
+    has_rows: bool,
+}
+
+impl TableSearch {
+    /// With `lower_case_table_names`, the row events have the name in lowercase. An archive does not record that setting.
+    fn for_spellings(args: &FindArgs) -> Vec<Self> {
+        let TableName { schema, name } = &args.table;
+        let mut names = vec![
+            (schema.clone(), name.clone()),
+            (schema.to_lowercase(), name.to_lowercase()),
+        ];
+        names.dedup();
+        let search = |(schema, name)| Self {
+            table: ChangeTrackedTable {
+                schema,
+                name,
+                column_count: 0,
+                key_columns: Vec::new(),
+            },
+            ranking: Ranking::new(args.limit),
+            has_rows: false,
+        };
+        names.into_iter().map(search).collect()
+    }
+}
+
 pub fn find(args: &FindArgs) -> anyhow::Result<()> {
     let (store, _read_lock) = BackupStore::open_locked(|| BackupStore::find_one(&args.from), None)?;
     ensure!(
@@ -97,16 +127,27 @@ pub fn find(args: &FindArgs) -> anyhow::Result<()> {
     });
     let (mut progress, mut read) = (ProgressMeter::new(ProgressUnit::Bytes), 0);
     let total = ProgressTotal::Exact(files.iter().map(|file| file.bytes).sum());
-    let mut ranking = Ranking::new(args.limit);
+    let mut searches = TableSearch::for_spellings(args);
     for file in &files {
         let path = file.path(&store.archive);
-        let obstacle = search_file(args, &path, file.bytes, &mut ranking)
+        let obstacle = search_file(args, &path, file.bytes, &mut searches)
             .with_context(|| format!("failed to search {}", path.display()))?;
         unsearched.extend(obstacle.and_then(|reason| {
             UnsearchedPeriod::within(&period, file.earliest(&store.archive)..=file.latest, reason)
         }));
         read += file.bytes;
         progress.update(read, total, |amount| format!("searched {amount}"));
+    }
+    let number = searches
+        .iter()
+        .position(|search| search.has_rows)
+        .unwrap_or(0);
+    let TableSearch { table, ranking, .. } = searches.swap_remove(number);
+    if number > 0 {
+        eprintln!(
+            "The servers log this table as {}.{}",
+            table.schema, table.name
+        );
     }
     let report = FindReport::new(ranking.finish(), args.since, unsearched, end);
     args.output.print(&report, FindReport::format)
@@ -117,7 +158,7 @@ fn search_file(
     args: &FindArgs,
     path: &Path,
     listed_bytes: u64,
-    ranking: &mut Ranking,
+    searches: &mut Vec<TableSearch>,
 ) -> anyhow::Result<Option<UnsearchedReason>> {
     if !path.try_exists()? {
         return Ok(Some(UnsearchedReason::MissingFile));
@@ -133,16 +174,16 @@ fn search_file(
     if let Some(damage) = &damage {
         eprintln!("warning: {} is corrupt {damage}", path.display());
     }
-    let TableName { schema, name } = args.table.clone();
-    let table = ChangeTrackedTable {
-        schema,
-        name,
-        column_count: 0,
-        key_columns: Vec::new(),
-    };
     for span in &spans {
-        if let Some(found) = read_changes(&file, span, &table)? {
-            ranking.add(found);
+        for search in searches.iter_mut() {
+            if let Some(found) = read_changes(&file, span, &search.table)? {
+                search.has_rows |=
+                    found.rows.inserted + found.rows.updated + found.rows.deleted > 0;
+                search.ranking.add(found);
+            }
+        }
+        if searches[0].has_rows {
+            searches.truncate(1);
         }
     }
     Ok(damage.map(|_| UnsearchedReason::CorruptFile))
