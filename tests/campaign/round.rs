@@ -172,13 +172,11 @@ impl ChaosTest {
         }
         self.check_invariants(&workload_set.invariants).await?;
         let sockets = self.cluster.sockets();
-        let snapshot = match convergence::wait_for_convergence(
-            &sockets,
-            &self.schema_tracker,
-            self.recovery_timeout,
-        )
-        .await
-        {
+        let converged = tokio::select! {
+            converged = convergence::wait_for_convergence(&sockets, &self.schema_tracker, self.recovery_timeout) => converged,
+            never = self.choose_after_ddl() => match never {},
+        };
+        let snapshot = match converged {
             Ok(snapshot) => snapshot,
             Err(Violation(reason)) => {
                 return Err(Violation(reason + &self.describe_missing_rows().await));
@@ -188,6 +186,25 @@ impl ChaosTest {
             .check(&snapshot, "all servers")
             .map_err(Violation)?;
         self.check_data().await
+    }
+
+    /// Acts as the operator if a primary has failed right after DDL whose result each server computes differently. Only
+    /// the schemas `w0_a`, `w1_a`, … get such DDL.
+    async fn choose_after_ddl(&self) -> std::convert::Infallible {
+        loop {
+            tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+            let Some(primary) = self.cluster.primary().await else {
+                continue;
+            };
+            let status = self.cluster.node(primary).http_get("/api/status").await;
+            if status.is_some_and(|status| status.contains("may have the data of w")) {
+                let command = ["recover", "--keep-data", &primary.to_string(), "--yes"];
+                let result = self.cluster.run_command(primary, &command).await;
+                self.faults.log(&format!(
+                    "a former primary differs after DDL; keeping the primary's data: {result:?}"
+                ));
+            }
+        }
     }
 
     /// Runs the invariant queries on each server, once that server has applied all accepted

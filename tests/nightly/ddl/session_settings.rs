@@ -157,9 +157,12 @@ async fn new_primary_finds_unchecked_ddl_in_its_log() {
         let _ = std::fs::remove_file(cluster.node(node).dir.join("to_compare.json"));
     }
     change_without_logging(cluster.node(others[1]), "UPDATE app.parts SET a = 2").await;
-    for node in all {
-        cluster.node_mut(node).start(false);
+    // If the changed server became the primary, an operator would have to choose between it and the former ones.
+    for node in &all[..2] {
+        cluster.node_mut(*node).start(false);
     }
+    cluster.wait_for_primary_among(&all[..2], TIMEOUT).await;
+    cluster.node_mut(others[1]).start(false);
     assert_servers_equal(&cluster.sockets(), Duration::from_secs(60)).await;
     cluster.stop();
 }

@@ -41,6 +41,11 @@ async fn from_874ebe05() {
     restore_across_upgrade(Release::V0_4_0).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn from_376e20f0() {
+    restore_across_upgrade(Release::V0_5_0).await;
+}
+
 async fn restore_across_upgrade(release: Release) {
     let released = released_binary(release).await;
     let temp = tempfile::tempdir().expect("failed to create a directory for backups");
@@ -78,9 +83,10 @@ async fn restore_across_upgrade(release: Release) {
     sql.run_all(&[
         "UPDATE app.written SET note = 'upgraded' WHERE id % 2 = 0",
         "INSERT INTO app.parts (id) VALUES (3)",
+        "ALTER EVENT app.later ENABLE",
     ])
     .await;
-    let mut after_upgrade = RestorePoint::record(&cluster, primary).await;
+    let after_upgrade = RestorePoint::record(&cluster, primary).await;
     sql.run_all(&["DELETE FROM app.written"]).await;
     wait_until_archived(&cluster, &continued).await;
     archiver.stop();
@@ -88,7 +94,7 @@ async fn restore_across_upgrade(release: Release) {
     cluster.stop();
 
     // The release's backup of a replica does not have the status of the event.
-    (before_upgrade.events, after_upgrade.events) = ("?".to_owned(), "?".to_owned());
+    "?".clone_into(&mut before_upgrade.events);
     println!("restoring to a timestamp from the files as the release left them");
     assert_backup_is_listed(&untouched);
     let timestamp = format!("{} UTC", before_upgrade.time);

@@ -45,6 +45,11 @@ async fn from_874ebe05() {
     upgrade_downgrade_and_upgrade(Release::V0_4_0).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn from_376e20f0() {
+    upgrade_downgrade_and_upgrade(Release::V0_5_0).await;
+}
+
 async fn upgrade_downgrade_and_upgrade(release: Release) {
     let released = released_binary(release).await;
     let options = ClusterOptions {
@@ -173,7 +178,8 @@ impl RollingUpgrade<'_> {
         if self.upgraded.contains(&id) {
             return !blocks_features && version == env!("CARGO_PKG_VERSION");
         }
-        let has_all_features = [Release::V0_3_0, Release::V0_4_0].contains(&self.release);
+        let has_all_features =
+            [Release::V0_3_0, Release::V0_4_0, Release::V0_5_0].contains(&self.release);
         // 0.1.0 does not report its version, so the status adds a remark to the number.
         version.starts_with(self.release.version) && blocks_features != has_all_features
     }
