@@ -33,7 +33,7 @@ fn view_with_all_fields() -> ClusterView {
     let safety = view.safety.get_or_insert_default();
     safety.reasons.push(text());
     safety.no_writes = text();
-    for node in view.nodes.values_mut() {
+    for (id, node) in &mut view.nodes {
         node.message = text();
         node.host = text();
         node.commit_us = 1;
@@ -45,7 +45,8 @@ fn view_with_all_fields() -> ClusterView {
             kind: text(),
             text: text(),
         });
-        node.differs.push(text());
+        // Only an unmarked replica has a failover delay.
+        node.differs.extend((*id == NodeId(3)).then(text));
         node.computed_late = text();
         node.bound_sessions.insert(text(), 1);
         node.busy_ms = 60_000;
