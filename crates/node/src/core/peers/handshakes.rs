@@ -48,14 +48,11 @@ pub(crate) fn authenticate(
     tls: Option<ClusterTls>,
 ) -> impl Stream<Item = std::io::Result<BoxIo>> {
     let local = tls.is_none().then_some(local);
-    accept_tls(incoming, tls).then(move |mut io| {
-        let local = local.clone();
-        Box::pin(async move {
-            if let (Ok(io), Some(local)) = (&mut io, local) {
-                identify_local_user(io, &local).await;
-            }
-            io
-        })
+    accept_tls(incoming, tls).map(move |mut io| {
+        if let (Ok(io), Some(local)) = (&mut io, &local) {
+            identify_local_user(io, local);
+        }
+        io
     })
 }
 
