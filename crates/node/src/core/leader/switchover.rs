@@ -65,7 +65,7 @@ impl<'c> Switchover<'c> {
             (checks.priority_node, checks.is_switchover_waiting) = (self.requested_target, true);
         });
         context.shared.status_refresh.wait().await;
-        let to = self.choose_target()?;
+        let to = self.choose_target(budget)?;
         wait_until_caught_up(context, to).await?;
         check_for_unlogged_writes(context).await;
         self.check_consistency(to, budget)?;
@@ -81,21 +81,22 @@ impl<'c> Switchover<'c> {
         }
     }
 
-    fn choose_target(&self) -> Result<NodeId, SwitchoverError> {
+    fn choose_target(&self, budget: &RetryBudget) -> Result<NodeId, SwitchoverError> {
         let context = self.context;
         match choose_target(
             &context.cluster_view(),
             &context.members(),
             self.requested_target,
         ) {
-            // A replica that computed different values is cloned automatically.
+            // A replica that computed different values is cloned automatically. The last attempt names its tables.
             Err(SwitchoverError::Differs { to, .. })
-                if !context
-                    .shared
-                    .pending_checks
-                    .borrow()
-                    .unresolved()
-                    .is_empty() =>
+                if !budget.is_spent(Instant::now() + RETRY_INTERVAL)
+                    && !context
+                        .shared
+                        .pending_checks
+                        .borrow()
+                        .unresolved()
+                        .is_empty() =>
             {
                 Err(SwitchoverError::NotCompared(to))
             }
