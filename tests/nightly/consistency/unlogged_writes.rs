@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_tests::{RowWriter, assert_servers_equal, eventually, messages};
+use quorate_tests::{RowWriter, SqlClient, assert_servers_equal, eventually, messages};
 use quorate_types::NodeId;
 
 use super::{
@@ -65,6 +65,39 @@ async fn each_kind_of_write_is_found_and_reaches_the_replicas() {
         .rows("SELECT (SELECT COUNT(*) FROM child), (SELECT COUNT(*) FROM by_event)")
         .await;
     assert_eq!(rows.expect("count the rows"), [["0", "1"]]);
+    cluster.stop();
+}
+
+/// A dump of a server with GTIDs also gives the primary GTIDs that no replica will ever have.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dump_on_the_socket_reaches_the_replicas() {
+    let (cluster, primary) = start("unlogged-dump", 3, CHECK_DISABLED).await;
+    let mut root = cluster.node(primary).root().await;
+    root.run_all(&["CREATE TABLE app.dumped (id INT PRIMARY KEY)"])
+        .await;
+    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
+    // The node may kill the session after its write.
+    let _ = root
+        .run(
+            "SET GLOBAL gtid_purged = '+3e11fa47-71ca-11e1-9e33-c80aa9429562:1-5'; SET sql_log_bin = 0; \
+             INSERT INTO app.dumped VALUES (1); SET sql_log_bin = 1",
+        )
+        .await;
+    let has_row = async |node: NodeId| {
+        let mut root = SqlClient::connect_root(&cluster.node(node).socket())
+            .await
+            .ok()?;
+        Some(root.rows("SELECT id FROM app.dumped").await.ok()? == [["1"]])
+    };
+    for node in cluster.others(primary) {
+        let is_cloned = eventually(TIMEOUT, async || has_row(node).await == Some(true));
+        assert!(is_cloned.await, "node {node} did not get the row");
+    }
+    cluster.wait_until_healthy(TIMEOUT).await;
+    let switchover = cluster.run_command(primary, &["switchover"]).await;
+    switchover.expect("switch over");
+    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
+    assert_eq!(has_row(primary).await, Some(true));
     cluster.stop();
 }
 

@@ -4,8 +4,8 @@ use crate::install::version::Version;
 use crate::session::admin::{AdminSession, AdminSessionError};
 use crate::settings::SettingViolation;
 
-/// The first version with `SHOW BINARY LOG STATUS`. Later versions removed `SHOW MASTER STATUS`.
-const BINARY_LOG_STATUS_SINCE: Version = Version::new(8, 2, 0);
+/// The first version with `SHOW BINARY LOG STATUS` and `RESET BINARY LOGS`. Later versions removed the former names.
+pub(super) const BINARY_LOG_STATUS_SINCE: Version = Version::new(8, 2, 0);
 
 impl AdminSession {
     /// Returns the first configured binlog or replication filter. With a filter, acknowledged

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_mysqld::{KeyRange, TableName};
+use quorate_mysqld::{AdminSession, AdminSessionError, KeyRange, TableName};
 use quorate_types::{Epoch, GtidSet, NodeId};
 use quorate_wire::v1::{self, ChecksumTableReply, ChecksumTableRequest};
 use tokio::sync::mpsc;
@@ -85,10 +85,11 @@ impl ConsistencyChecker {
         if !with_timeout(monitor.wait_for_gtids(&received, COMMIT_WAIT_S)).await? {
             return Err(ReadTableError::CommitInProgress);
         }
+        let added = with_timeout(self.gtids_added_by_clients(&mut monitor)).await?;
         let mut snapshot =
             self.server
                 .prepare_snapshot(reader, monitor, table, self.table_timeout());
-        let position = self.open_between_commits(&mut snapshot).await?;
+        let position = self.open_between_commits(&mut snapshot, &added).await?;
         if !position.has_table {
             return Ok(PositionedSnapshots::NoTable);
         }
@@ -132,17 +133,30 @@ impl ConsistencyChecker {
         paused.map_err(|_| ReplicaChecksumError::NoResponse)?
     }
 
+    /// Returns the GTIDs that clients have added to the primary's `gtid_purged`, as a dump does. No replica gets them.
+    pub(super) async fn gtids_added_by_clients(
+        &self,
+        session: &mut AdminSession,
+    ) -> Result<GtidSet, AdminSessionError> {
+        let purged = session.gtid_purged().await?;
+        Ok(purged.difference(&self.context.accepted()))
+    }
+
     /// Opens the primary's snapshot at a moment when nothing commits. On a busy server, delays the ACKs to create one.
+    /// The position omits the GTIDs in `added`.
     async fn open_between_commits(
         &self,
         snapshot: &mut TableSnapshot,
+        added: &GtidSet,
     ) -> Result<SnapshotPosition, ReadTableError> {
         for pause in COMMIT_PAUSES {
             pause_commits(&self.context, pause).await;
+            let Some(mut position) = with_timeout(snapshot.open_at_known_position()).await? else {
+                continue;
+            };
+            position.executed = position.executed.difference(added);
             // A replica would wait in vain for a GTID that is not in the log.
-            if let Some(position) = with_timeout(snapshot.open_at_known_position()).await?
-                && self.context.accepted().contains_set(&position.executed)
-            {
+            if self.context.accepted().contains_set(&position.executed) {
                 return Ok(position);
             }
         }

@@ -249,6 +249,7 @@ impl ConsistencyChecker {
         deadline: Instant,
     ) -> Result<Option<ClusterTableSnapshots>, ReadTableError> {
         let identity = sessions.monitor.identity().await?;
+        let added = self.gtids_added_by_clients(&mut sessions.monitor).await?;
         let primary = self.server.snapshot(
             sessions.reader,
             sessions.monitor,
@@ -258,7 +259,7 @@ impl ConsistencyChecker {
         let Some(mut primary) = primary.await? else {
             return Ok(None);
         };
-        let executed = primary.session.gtid_executed().await?;
+        let executed = primary.session.gtid_executed().await?.difference(&added);
         let request = checksum_request(
             table,
             scope.range.as_ref(),

@@ -151,9 +151,10 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         self.recipient.on_copied(progress.log_bytes_at_copy_end());
         self.set_progress("verifying the cloned data");
         let cloned = state.host.sibling(CloneTempDir::Cloned);
-        let (accepted, copy_executed) = self.verify_clone(&cloned, &isolated).await?;
         let [before, after] = donor;
-        let executed = before.executed_by_copy(&after, &copy_executed)?;
+        let verified = self.verify_clone(&cloned, &isolated, &after.purged_on_primary);
+        let (accepted, copy_executed) = verified.await?;
+        let executed = before.executed_by_copy(&after, &copy_executed, &accepted)?;
         self.set_progress("replacing the data directory with the clone");
         // The copy has never been a primary, so its marker names no epoch.
         cloned.write_marker(&DatadirMarker {
@@ -169,11 +170,12 @@ impl<N: Net, H: Host> JobRunner<N, H> {
 
     /// Starts mysqld on the copy and verifies it. It must start, have the node's accounts, contain
     /// only accepted transactions, and be able to catch up from the log. Returns the accepted set
-    /// and the copy's `gtid_executed`.
+    /// and the copy's `gtid_executed`, from which the GTIDs are removed that a client added to `purged_on_primary`.
     async fn verify_clone(
         &self,
         cloned: &H,
         isolated: &TempCloneServerConfig<N>,
+        purged_on_primary: &GtidSet,
     ) -> Result<(Arc<GtidSet>, GtidSet), JobError> {
         if !cloned.claim()? {
             return Err(CloneError::CopyLocked.into());
@@ -186,7 +188,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         let server = isolated.start(cloned).await?;
         let password = &isolated.connector.control_password;
         let mut attempts = 1;
-        let (executed, signal) = loop {
+        let (mut executed, signal) = loop {
             let session = isolated.log_in(&server, CONTROL_USER, password).await?;
             match inspect_copy(cloned, session).await {
                 Err(error) if attempts < INSPECTION_ATTEMPTS => {
@@ -203,8 +205,13 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         self.wait_until_applied(None).await;
         let accepted = self.context.accepted();
         let errant = executed.difference(&accepted);
-        if !errant.is_empty() {
+        if !purged_on_primary.contains_set(&errant) {
             return Err(CloneError::Errant(errant).into());
+        }
+        if !errant.is_empty() {
+            executed = executed.difference(&errant);
+            let mut session = isolated.log_in(&server, CONTROL_USER, password).await?;
+            session.replace_gtids(&executed).await?;
         }
         let seek = self
             .context

@@ -330,7 +330,8 @@ fn choose_donor(view: &ClusterView, request: &ClonePermitRequest) -> Result<Node
                 donor: node.server_version.clone(),
                 recipient: request.server_version.clone(),
             }
-        } else if !view.accepted.contains_set(&node.executed) {
+        } else if node.role != Role::Primary && !view.accepted.contains_set(&node.executed) {
+            // A primary may have GTIDs that a client added to `gtid_purged`. The recipient removes those.
             DonorIneligibleReason::UnacceptedTransactions
         } else {
             let failed = request.failed_donors.contains(id);
@@ -431,7 +432,10 @@ mod tests {
         type Mutation = fn(&mut NodeView);
         let mutate: [(Mutation, &str); 3] = [
             (|node| node.healthy = false, "not a healthy replica"),
-            (|node| node.executed = up_to(11), "not known to be accepted"),
+            (
+                |node| (node.role, node.executed) = (Role::Replica, up_to(11)),
+                "not known to be accepted",
+            ),
             (
                 |node| node.server_version = "9.6.0".to_owned(),
                 "same release series",
