@@ -164,7 +164,7 @@ async fn start(world: &SharedSimulationState, node: NodeId) -> Result<Node, Erro
         .with(|state| state.timing.clone())
         .unwrap_or(config.timing);
     // Simulated connections have no source addresses.
-    config.applications.host_restrictions = Some(quorate_config::HostRestrictions::Ignore);
+    config.applications.host_restrictions = quorate_config::HostRestrictions::Ignore;
     // A repair writes its request to keep the previous data into the real directory.
     std::fs::create_dir_all(config.mysql_dir())?;
     let settings = quorate_mysqld::MysqldSettings::new(

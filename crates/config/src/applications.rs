@@ -4,7 +4,6 @@
 use std::path::{Path, PathBuf};
 
 use quorate_net::IpNetwork;
-use quorate_types::ClusterId;
 use serde::Deserialize;
 
 /// The `[applications]` section: how the application ports handle client connections. `N` is
@@ -33,9 +32,8 @@ pub struct ApplicationPortsConfig<N = IpNetwork> {
     /// Networks of load balancers that start each connection with a PROXY protocol header. Default:
     /// none.
     pub balancers: Vec<N>,
-    /// Whether the host part of an account applies to the client's address. Default: enforced, except
-    /// in a cluster that an older version bootstrapped.
-    pub host_restrictions: Option<HostRestrictions>,
+    /// Whether the host part of an account applies to the client's address.
+    pub host_restrictions: HostRestrictions,
 }
 
 /// How the application ports treat the host part of accounts.
@@ -52,13 +50,9 @@ pub enum HostRestrictions {
 }
 
 impl ApplicationPortsConfig {
-    /// Returns whether host restrictions are enforced in `cluster`, or in a new cluster if `None`.
     #[must_use]
-    pub fn enforces_hosts(&self, cluster: Option<ClusterId>) -> bool {
-        match self.host_restrictions {
-            Some(configured) => configured != HostRestrictions::Ignore,
-            None => cluster.is_none_or(ClusterId::enforces_hosts_by_default),
-        }
+    pub fn enforces_hosts(&self) -> bool {
+        self.host_restrictions != HostRestrictions::Ignore
     }
 }
 
@@ -89,7 +83,7 @@ impl<N> Default for ApplicationPortsConfig<N> {
             alter_table: AlterTablePolicy::Plain,
             plain_alter_max_ms: 2000,
             balancers: Vec::new(),
-            host_restrictions: None,
+            host_restrictions: HostRestrictions::Enforce,
         }
     }
 }
@@ -135,31 +129,6 @@ impl ApplicationPortsConfig<String> {
             plain_alter_max_ms: self.plain_alter_max_ms,
             balancers: networks.filter_map(Result::ok).collect(),
             host_restrictions: self.host_restrictions,
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn host_restrictions_default_to_the_age_of_the_cluster() {
-        let random = 0x1234_5678_9abc_def0;
-        let (old, new) = (ClusterId(random), ClusterId::generate(random, true));
-        assert_eq!(ClusterId::generate(random, false), old);
-        for (host_restrictions, expected) in [
-            (None, [false, true, true]),
-            (Some(HostRestrictions::Ignore), [false; 3]),
-            (Some(HostRestrictions::Enforce), [true; 3]),
-            (Some(HostRestrictions::Transparent), [true; 3]),
-        ] {
-            let config: ApplicationPortsConfig = ApplicationPortsConfig {
-                host_restrictions,
-                ..ApplicationPortsConfig::default()
-            };
-            let found = [Some(old), Some(new), None].map(|cluster| config.enforces_hosts(cluster));
-            assert_eq!(found, expected, "{host_restrictions:?}");
         }
     }
 }

@@ -6,7 +6,7 @@
 //! stored programs and accounts.
 //!
 //! # Invariants
-//! - Nothing but temporary tables is written to the source, and nothing to the target's binlog.
+//! - No data but temporary tables is written to the source, and nothing to the target's binlog.
 //! - Anything that is not copied is reported as an error or as a note to the user. Every row and
 //!   object is verified on the target.
 //! - No trigger or event runs on the target during the copy.
@@ -29,6 +29,7 @@ mod rows;
 mod server_settings;
 mod snapshot;
 pub(crate) mod sql_text;
+mod stopwords;
 mod stored_programs;
 pub(crate) mod table;
 mod table_statement;
@@ -80,6 +81,8 @@ pub struct InitialCopyOptions {
     pub time_zone: Option<String>,
     /// Whether stored columns and index entries that the source computed in other zones may change.
     pub recompute: bool,
+    /// Whether full-text indexes may get other stopwords than on the source.
+    pub accept_stopwords: bool,
 }
 
 /// The result of a completed initial copy.
@@ -182,6 +185,7 @@ impl InitialCopyOptions {
         partial.record(&mut target, &wanted, &kept, names).await?;
         let (from, to) = (&mut source, &mut target);
         trial::create_objects(from, to, definitions, &kept, &accounts, findings).await?;
+        check_stopwords(from, to, definitions, self.accept_stopwords, findings).await?;
         if !findings.problems.is_empty() {
             if !is_resumed {
                 partial.drop_outdated(&mut target, &[]).await?;
@@ -234,6 +238,26 @@ async fn check_zone(
                 "Rows would change, because {error}. If they used several zones, pass --recompute."
             )),
             Ok(note) => findings.notes.extend(note),
+        }
+    }
+    Ok(())
+}
+
+/// Adds a problem for each table whose full-text indexes would change, or only a note if they `may_change`.
+async fn check_stopwords(
+    source: &mut CopyConnection,
+    target: &mut CopyConnection,
+    definitions: &SchemaObjectDefinitions,
+    may_change: bool,
+    findings: &mut PreflightFindings,
+) -> Result<(), InitialCopyError> {
+    for difference in stopwords::differences(source, target, definitions).await? {
+        match may_change {
+            true => findings.notes.push(difference),
+            false => findings.problems.push(format!(
+                "{difference} Pass --accept-stopwords, and after the switch create the indexes again with their original \
+                 stopword settings."
+            )),
         }
     }
     Ok(())

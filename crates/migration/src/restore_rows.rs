@@ -55,6 +55,9 @@ pub struct RestoreRowsOptions {
     /// Do not check foreign keys, for rows that reference each other.
     #[arg(long, conflicts_with = "revert")]
     skip_foreign_key_checks: bool,
+    /// Write to a table with triggers. They run for each row, so a total that one keeps may count the row twice.
+    #[arg(long)]
+    run_triggers: bool,
     /// The time zone of the application's sessions, such as +09:00, in which rows are written [default: the cluster's].
     #[arg(long, value_name = "ZONE", allow_hyphen_values = true)]
     time_zone: Option<String>,
@@ -196,6 +199,47 @@ async fn create(
     Ok(())
 }
 
+/// Describes the triggers that would run, or those of a dropped table. Fails if the rows are to be written, and the
+/// user has not accepted that triggers run.
+async fn check_triggers(
+    restored: &mut CopyConnection,
+    live: &mut CopyConnection,
+    options: &RestoreRowsOptions,
+    exists: bool,
+) -> anyhow::Result<Vec<String>> {
+    let (schema, name) = (quote(&options.table.schema), quote(&options.table.name));
+    let events = match (exists, options.inserts()) {
+        (false, _) => "'INSERT', 'UPDATE', 'DELETE'",
+        (true, true) => "'INSERT'",
+        (true, false) => "'UPDATE'",
+    };
+    let sql = format!(
+        "SELECT CONCAT(TRIGGER_NAME, ' (', ACTION_TIMING, ' ', EVENT_MANIPULATION, ')') FROM information_schema.TRIGGERS \
+         WHERE EVENT_OBJECT_SCHEMA = {schema} AND EVENT_OBJECT_TABLE = {name} AND EVENT_MANIPULATION IN ({events})"
+    );
+    // The live account may not be allowed to see triggers.
+    let mut triggers = restored.query_names("list the triggers", &sql).await?;
+    triggers.extend(live.query_names("list the triggers", &sql).await?);
+    ensure!(
+        !options.yes || !exists || triggers.is_empty() || options.run_triggers,
+        "nothing was written, because these triggers of {} would run for each row, unless they have been dropped: {}. A \
+         trigger that keeps a total in a restored row would count the rows twice. Read the triggers, and pass --run-triggers",
+        options.table,
+        Vec::from_iter(triggers).join(", ")
+    );
+    let effect = match exists {
+        true => {
+            "runs for each row, which needs --run-triggers. If it keeps a total in a row that was also restored, it counts these rows twice; \
+                 repair that column last, with --revert"
+        }
+        false => {
+            "is not created again; copy it from SHOW CREATE TRIGGER in `quorate sql --restored`"
+        }
+    };
+    let describe = |trigger| format!("trigger {trigger} {effect}");
+    Ok(triggers.iter().map(describe).collect())
+}
+
 /// Describes the effects of the mistake and of its repair beyond this table's rows.
 async fn warnings(
     restored: &mut CopyConnection,
@@ -204,13 +248,6 @@ async fn warnings(
     exists: bool,
 ) -> anyhow::Result<Vec<String>> {
     let (schema, name) = (quote(&options.table.schema), quote(&options.table.name));
-    let sql = format!(
-        "SELECT CONCAT(TRIGGER_NAME, ' (', ACTION_TIMING, ' ', EVENT_MANIPULATION, ')') FROM information_schema.TRIGGERS \
-         WHERE EVENT_OBJECT_SCHEMA = {schema} AND EVENT_OBJECT_TABLE = {name}"
-    );
-    // The live account may not be allowed to see triggers.
-    let mut triggers = restored.query_names("list the triggers", &sql).await?;
-    triggers.extend(live.query_names("list the triggers", &sql).await?);
     let mut warnings = Vec::new();
     if !exists {
         warnings.push(format!(
@@ -218,20 +255,7 @@ async fn warnings(
             options.table
         ));
     }
-    let effect = match exists {
-        true => {
-            "is not suspended. If it keeps a total in a row that was also restored, it counts these rows twice; \
-                 repair that column last, with --revert"
-        }
-        false => {
-            "is not created again; copy it from SHOW CREATE TRIGGER in `quorate sql --restored`"
-        }
-    };
-    warnings.extend(
-        triggers
-            .iter()
-            .map(|trigger| format!("trigger {trigger} {effect}")),
-    );
+    warnings.extend(check_triggers(restored, live, options, exists).await?);
     if !options.inserts() {
         let sql = format!(
             "SELECT COLUMN_NAME FROM information_schema.COLUMNS \

@@ -22,7 +22,7 @@ const USER_SCHEMAS: &str = "NOT IN ('mysql', 'sys', 'information_schema', 'perfo
 
 /// Queries that must return the same rows on both servers. `?` is a placeholder for
 /// [`USER_SCHEMAS`].
-const COMPARED_QUERIES: [&str; 18] = [
+const COMPARED_QUERIES: [&str; 20] = [
     "SELECT * FROM information_schema.SCHEMATA JOIN information_schema.SCHEMATA_EXTENSIONS USING (SCHEMA_NAME)",
     "SELECT TABLE_NAME, ENGINE, TABLE_COLLATION, CREATE_OPTIONS, TABLE_COMMENT FROM information_schema.TABLES \
      WHERE TABLE_SCHEMA ?",
@@ -40,6 +40,8 @@ const COMPARED_QUERIES: [&str; 18] = [
      STATUS = 'DISABLED', CHARACTER_SET_CLIENT, DATABASE_COLLATION FROM information_schema.EVENTS",
     "SELECT * FROM mysql.time_zone_name",
     "SELECT * FROM mysql.default_roles",
+    "SELECT User, UNIX_TIMESTAMP(password_last_changed) FROM mysql.user WHERE User IN ('owner', 'root', 'aged')",
+    "SELECT User, UNIX_TIMESTAMP(Password_timestamp), HEX(Password) FROM mysql.password_history",
     "SHOW GRANTS FOR `z'role`",
     "SHOW GRANTS FOR owner@localhost",
     "SHOW GRANTS FOR root@localhost",
@@ -97,6 +99,7 @@ impl ServerPair {
             skip_accounts: vec!["skipped@%".to_owned()],
             time_zone: None,
             recompute: false,
+            accept_stopwords: false,
         }
     }
 
@@ -425,6 +428,7 @@ async fn failed_copy_resumes_and_keeps_only_unchanged_chunks() {
         skip_accounts: Vec::new(),
         time_zone: None,
         recompute: false,
+        accept_stopwords: false,
     };
     run(&mut pair.target, "SET GLOBAL max_allowed_packet=102400").await;
     let progress = watch::Sender::new(CopyProgress::default());
@@ -625,4 +629,22 @@ async fn rows_are_written_in_the_zone_that_reproduces_them() {
             Err(error) => panic!("{error:?}"),
         }
     }
+}
+
+#[tokio::test]
+async fn other_stopwords_stop_the_copy_unless_accepted() {
+    let setup = "CREATE SCHEMA app;\nCREATE TABLE app.usual (id INT PRIMARY KEY, body TEXT, FULLTEXT (body));\n\
+        SET innodb_ft_enable_stopword=OFF;\nCREATE TABLE app.all_words (id INT PRIMARY KEY, body TEXT, FULLTEXT (body))";
+    let pair = ServerPair::start(setup).await;
+    assert_only_problem(&pair, "all_words").await;
+    let options = InitialCopyOptions {
+        accept_stopwords: true,
+        ..pair.options("root", "")
+    };
+    let copied = options.run(&watch::Sender::default()).await;
+    let notes = copied.expect("copy the server").notes;
+    assert!(
+        notes.len() == 1 && notes[0].contains("all_words"),
+        "{notes:?}"
+    );
 }

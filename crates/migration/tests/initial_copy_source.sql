@@ -72,6 +72,9 @@ CREATE USER owner@localhost IDENTIFIED BY 'secret' WITH MAX_USER_CONNECTIONS 9 P
   COMMENT 'the owner';
 CREATE USER `o'dd é`@`10.%` IDENTIFIED BY 'other' REQUIRE SSL ACCOUNT LOCK;
 CREATE USER skipped;
+CREATE USER aged IDENTIFIED BY 'first' PASSWORD HISTORY 3;
+ALTER USER aged IDENTIFIED BY 'second';
+UPDATE mysql.user SET password_last_changed = '2020-01-02' WHERE User IN ('aged', 'root');
 GRANT ALL ON app.* TO owner@localhost WITH GRANT OPTION;
 GRANT SELECT, SHOW VIEW, TRIGGER, EVENT, LOCK TABLES ON *.* TO reader;
 GRANT reader, `z'role` TO owner@localhost WITH ADMIN OPTION;

@@ -66,6 +66,7 @@ pub use install::seed::{TemplateDatadir, TemplateDatadirError, prepare_seed, pre
 pub use install::transfer::{PackageTreeReader, PackageTreeWriter};
 pub use install::version::{Version, VersionError};
 pub use run::apparmor::check_apparmor;
+pub use run::core_dump::exclude_memory_from_core_dumps;
 pub use run::exec_server::{EXEC_SERVER, exec_server};
 pub use run::first_session::{StartupConnectError, open_first_session, startup_poll_interval};
 pub use run::local_host::service_manager::{ServiceManager, exec_requested_server};

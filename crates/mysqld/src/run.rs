@@ -5,6 +5,7 @@
 //! data directory after a clone.
 
 pub(crate) mod apparmor;
+pub(crate) mod core_dump;
 pub(crate) mod exec_server;
 mod exit_cause;
 pub(crate) mod first_session;

@@ -175,8 +175,7 @@ pub(crate) fn start_gate<N: Net, H: Host>(
         server: Endpoint::Tcp(format!("127.0.0.1:{}", config.mysqld.port)),
         hosts: GateHostSettings {
             is_enforced: context.enforces_hosts(),
-            is_transparent: config.applications.host_restrictions
-                == Some(HostRestrictions::Transparent),
+            is_transparent: config.applications.host_restrictions == HostRestrictions::Transparent,
             server_ipv6: config.serves_ipv6_clients().then_some(server_ipv6),
             accounts: Arc::new(MysqldAccountLister::new(
                 server.clone(),

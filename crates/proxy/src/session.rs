@@ -61,6 +61,7 @@ use crate::login::authenticate::ClientAccount;
 use crate::packets::disconnect::LOGIN_LOST;
 use crate::packets::error_packet;
 use crate::packets::frames::HEADER_BYTES;
+use crate::packets::protocol::COM_BINLOG_DUMP;
 use crate::pump::ForwardingStopReason;
 use crate::rare_event::rare_event;
 pub(crate) use drain::{Departure, not_executed_message, refusal_message, rolled_back_message};
@@ -76,6 +77,8 @@ use route::{Action, CommandStage, Delivery, PendingCommand, PreStep};
 use schema_change::SchemaChanges;
 
 const NO_BINLOG_DUMP: &str = "Quorate: this proxy serves no binlog. Connect to the feed of a node, or to its read-write port";
+const NO_BINLOG_POSITION: &str = "Quorate: a binlog position is valid on one server only, and the primary can change. \
+    Request the binlog by GTIDs, as gh-ost does with --gtid";
 
 /// Serves one client connection until it is closed. `may_reserve` allows it a connection for administrators.
 pub(crate) async fn serve_session(
@@ -375,6 +378,10 @@ impl<'s, 'p> ClientSession<'s, 'p> {
             return reject_unsent(relay, &command.packet, error).await;
         }
         let payload = &command.packet[HEADER_BYTES..];
+        if payload.first() == Some(&COM_BINLOG_DUMP) {
+            let error = |sequence| error_packet::not_routed(sequence, NO_BINLOG_POSITION);
+            return reject_unsent(relay, &command.packet, error).await;
+        }
         let translated = relay.prepare_to_send(&command, delivery, &mut self.pending);
         let translated = translated.await?;
         // From here on the command is in flight. If the server is lost, the Raft log determines its

@@ -88,6 +88,7 @@ enum LogFormatArg {
 }
 
 pub(crate) fn run(args: &NodeArgs) -> anyhow::Result<()> {
+    quorate_mysqld::exclude_memory_from_core_dumps();
     match args.log_format {
         LogFormatArg::Text => run_node(args, LogFormat::Text),
         LogFormatArg::Json => run_node(args, LogFormat::Json).or_else(|error| {

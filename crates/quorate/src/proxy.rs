@@ -39,6 +39,7 @@ pub(crate) struct ProxyArgs {
 }
 
 pub(crate) fn run(args: &ProxyArgs) -> anyhow::Result<()> {
+    quorate_mysqld::exclude_memory_from_core_dumps();
     let name = args.config.display();
     let text = std::fs::read_to_string(&args.config)
         .with_context(|| format!("failed to read config file {name}"))?;

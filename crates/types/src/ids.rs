@@ -72,26 +72,14 @@ random_id! {
 }
 
 impl ClusterId {
-    /// The XOR of the two halves of a marked id. Ids from older versions are entirely random, so one
-    /// in 2^32 has the mark by chance.
+    /// The XOR of the two halves of an id. Without it, a downgrade to 0.5.0 would turn host restrictions off.
     const HOSTS_MARK: u64 = 0x686f_7374;
 
-    /// Creates an id from random bits, with the value for [`Self::enforces_hosts_by_default`].
+    /// Creates an id from 32 of the `random` bits.
     #[must_use]
-    pub fn generate(random: u64, enforces_hosts: bool) -> Self {
+    pub fn generate(random: u64) -> Self {
         let high = random >> 32;
-        match enforces_hosts {
-            true => Self((high << 32) | (high ^ Self::HOSTS_MARK)),
-            false => Self(random),
-        }
-    }
-
-    /// Returns whether the cluster was bootstrapped by a version that applies the host part of
-    /// accounts to clients. The id records this, because every node knows it before it serves a
-    /// client, and older versions pass it on unchanged.
-    #[must_use]
-    pub fn enforces_hosts_by_default(self) -> bool {
-        (self.0 >> 32) ^ (self.0 & 0xffff_ffff) == Self::HOSTS_MARK
+        Self((high << 32) | (high ^ Self::HOSTS_MARK))
     }
 }
 

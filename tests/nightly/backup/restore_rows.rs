@@ -48,13 +48,14 @@ async fn rows_return_with_their_exact_values() {
     // A table lock would wait for this reader.
     sql.run_all(&["BEGIN", "SELECT COUNT(*) FROM rental"]).await;
     for (args, written) in [
-        ("rental --where id<=100", Some(50)),
-        ("rental", Some(400)),
+        ("rental", None),
+        ("rental --run-triggers --where id<=100", Some(50)),
+        ("rental --run-triggers", Some(400)),
         ("item --revert price --only-if price=0", Some(499)),
         ("item --revert price", Some(1)),
         ("dropped", Some(500)),
-        ("stamped", None),
-        ("stamped --may-differ stamp", Some(1)),
+        ("stamped --run-triggers", None),
+        ("stamped --run-triggers --may-differ stamp", Some(1)),
         ("recoded", None),
     ] {
         assert_eq!(undo.written_rows(args).ok(), written, "{args}");

@@ -9,7 +9,8 @@ use quorate_mysql_wire::{
 };
 use quorate_net::{Endpoint, Net, TokioNet};
 use quorate_tests::{
-    Cluster, ClusterOptions, SqlClient, client_port_tls_config, wait_for_binlog_text,
+    Cluster, ClusterOptions, SqlClient, client_port_tls_config, client_tool, mysql,
+    wait_for_binlog_text,
 };
 use quorate_types::{GtidSet, Secret, Uuid};
 use tokio::time::timeout;
@@ -43,6 +44,13 @@ async fn binlog_dump_contains_only_accepted_transactions() {
     let insert = |note| format!("INSERT INTO app.t VALUES ('{note}')");
     sql.run(&insert(ACCEPTED_ROW)).await.expect("insert a row");
     assert!(dump_contains(&mut dump, ACCEPTED_ROW).await);
+
+    let mut by_position = client_tool(&mysql().await, "mysqlbinlog", ("app", "app"), port);
+    let output = by_position
+        .args(["--read-from-remote-server", "binlog.000001"])
+        .output();
+    let errors = String::from_utf8_lossy(&output.expect("run mysqlbinlog").stderr).into_owned();
+    assert!(errors.contains("by GTIDs"), "{errors}");
 
     cluster.links.isolate(primary, true);
     let pending_insert = tokio::spawn(async move { root.run(&insert(UNACCEPTED_ROW)).await });

@@ -73,6 +73,12 @@ async fn failures_show_no_value() {
     assert_no_marker(&cluster).await;
 
     let (node, bundle) = (cluster.node(replica), cluster.dir.join("bundle.tar"));
+    let processes = [node.pid(), cluster.node(primary).mysqld_pid()];
+    let dumped_memory = processes.map(|pid| {
+        let file = format!("/proc/{}/coredump_filter", pid.expect("a running process"));
+        std::fs::read_to_string(file).expect("read the filter")
+    });
+    assert_eq!(dumped_memory, ["00000000\n", "00000033\n"]);
     let mut collect = tokio::process::Command::new(BINARY);
     collect
         .args(["support-bundle", "--config"])

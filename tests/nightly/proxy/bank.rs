@@ -3,6 +3,7 @@
 
 mod clients;
 
+use std::path::Path;
 use std::time::Duration;
 
 use quorate_tests::{
@@ -84,19 +85,41 @@ async fn transfers_are_as_safe_through_a_standalone_proxy() {
     run_bank(true).await;
 }
 
-async fn run_bank(proxies: bool) {
+/// The proxy does not retry a write to a table with a trigger, and `wpdb` continues after an error.
+#[tokio::test(flavor = "multi_thread")]
+async fn wordpress_repeats_a_write_that_the_proxy_cannot_retry() {
+    let dir = tempfile::tempdir().expect("create a directory");
+    let is_selected = |case: &BankCase| case.framework == "wordpress" && case.is_autocommit();
+    let mut bank = start_bank("bank-wordpress", dir.path(), false, is_selected).await;
+    let trigger = "CREATE TRIGGER audit AFTER INSERT ON deposits FOR EACH ROW DO 0";
+    bank.cluster.connect(ENTRY).await.run_all(&[trigger]).await;
+    let round = Round {
+        fault: Fault::Freeze,
+        pause: "commit",
+        retry: "once",
+    };
+    assert_eq!(bank.clients.len(), 1);
+    assert_eq!(bank.run(round).await, [""; 0]);
+    bank.stop();
+}
+
+async fn start_bank(
+    name: &str,
+    dir: &Path,
+    proxies: bool,
+    is_selected: impl Fn(&BankCase) -> bool,
+) -> Bank {
     let mut runtimes = Vec::new();
-    for case in BankCase::all() {
+    for case in BankCase::all().filter(is_selected) {
         runtimes.push((case, case.runtime().await));
     }
-    let dir = tempfile::tempdir().expect("create a directory");
     let options = ClusterOptions {
-        config: client_port_tls_config(&dir.path().join("certs"), BINARY),
+        config: client_port_tls_config(&dir.join("certs"), BINARY),
         mysqld_extra: vec!["--max_connections=500".to_owned()],
         proxies,
         ..ClusterOptions::default()
     };
-    let cluster = Cluster::start("bank", BINARY, options).await;
+    let cluster = Cluster::start(name, BINARY, options).await;
     cluster.connect(ENTRY).await.run_all(&TABLES).await;
     let proxy = match proxies {
         true => Some(cluster.start_proxy().await),
@@ -106,18 +129,23 @@ async fn run_bank(proxies: bool) {
         Some(proxy) => (proxy.read_write, cluster.proxy_file("proxy-ca.pem")),
         None => (
             cluster.node(ENTRY).ports.read_write,
-            dir.path().join("certs/ca.pem"),
+            dir.join("certs/ca.pem"),
         ),
     };
     let clients = runtimes
         .into_iter()
         .map(|(case, runtime)| (case, case.start(runtime, port, &ca)));
-    let mut bank = Bank {
+    Bank {
         clients: clients.collect(),
         cluster,
         proxy,
         first_id: 0,
-    };
+    }
+}
+
+async fn run_bank(proxies: bool) {
+    let dir = tempfile::tempdir().expect("create a directory");
+    let mut bank = start_bank("bank", dir.path(), proxies, |_| true).await;
     let mut violations = Vec::new();
     for (fault, pauses) in FAULTS {
         for pause in pauses {
@@ -134,13 +162,17 @@ async fn run_bank(proxies: bool) {
         }
     }
     assert_eq!(violations.len(), 0, "see the output of each round");
-    for (_, client) in bank.clients {
-        client.finish();
-    }
-    bank.cluster.stop();
+    bank.stop();
 }
 
 impl Bank {
+    fn stop(self) {
+        for (_, client) in self.clients {
+            client.finish();
+        }
+        self.cluster.stop();
+    }
+
     /// Returns the violations in a round, and in the following transfers.
     async fn run(&mut self, round: Round) -> Vec<String> {
         let primary = self.cluster.wait_for_primary(TIMEOUT).await;

@@ -144,6 +144,7 @@ impl UndoCommands {
             "restore-rows",
             "before",
             "--yes",
+            "--run-triggers",
             "--user=tables",
             "--password-file=password",
         ];

@@ -120,18 +120,6 @@ impl ClusterAdminClient {
         .map(drop)
     }
 
-    /// Returns a reason if the nodes cannot run comparison steps. Older nodes ignore a step.
-    pub(super) async fn comparison_obstacle(&mut self) -> anyhow::Result<Option<&'static str>> {
-        // This step may be resent, because it does nothing while writes are not blocked.
-        let request = FollowRequest {
-            comparison_step: Some(serde_json::to_string(&ComparisonStep::UnblockWrites)?),
-            comparison_id: self.comparison_id,
-            ..FollowRequest::default()
-        };
-        let is_ignored = self.request(request).await?.comparison_result.is_none();
-        Ok(is_ignored.then_some("a node runs an older Quorate version"))
-    }
-
     /// Runs a comparison step on the primary. The step is sent once, and has no timeout.
     pub(super) async fn run_comparison_step(
         &mut self,

@@ -73,6 +73,9 @@ pub struct InitialDataCopyArgs {
     /// Compute those columns and indexes in that zone even if they then differ from the source's.
     #[arg(long)]
     recompute: bool,
+    /// Build full-text indexes with the follower's stopwords, even if the source's are others or cannot be read.
+    #[arg(long)]
+    accept_stopwords: bool,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -196,6 +199,7 @@ async fn copy(
         skip_accounts: args.skip_account.clone(),
         time_zone: args.time_zone.as_deref().or(time_zone).map(str::to_owned),
         recompute: args.recompute,
+        accept_stopwords: args.accept_stopwords,
     };
     let progress = watch::Sender::new(CopyProgress::default());
     let mut printed_notes = 0;

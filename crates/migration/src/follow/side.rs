@@ -114,7 +114,7 @@ impl ReplicationEndpoint {
     ) -> anyhow::Result<Option<&'static str>> {
         let obstacle = match &mut self.kind {
             ServerOrClusterClient::Server(server) => server.comparison_obstacle(is_source).await,
-            ServerOrClusterClient::Cluster(cluster) => cluster.comparison_obstacle().await,
+            ServerOrClusterClient::Cluster(_) => Ok(None),
         };
         obstacle.with_context(|| format!("failed to query {self}"))
     }

@@ -31,6 +31,9 @@ struct LoginConfigSection {
     ca: Option<PathBuf>,
     cert: Option<PathBuf>,
     key: Option<PathBuf>,
+    /// Whether the password may be sent to another machine whose certificate is not verified.
+    #[serde(default)]
+    unverified: bool,
 }
 
 #[derive(Deserialize)]
@@ -218,6 +221,17 @@ impl LoginConfigSection {
             self.cert.is_some() == self.key.is_some(),
             "`cert` and `key` must be set together"
         );
+        let addresses = self.address.validate(allows_socket)?;
+        let is_remote = |address: &&String| {
+            !address.starts_with('/') && !Endpoint::Tcp((*address).clone()).is_local()
+        };
+        if let Some(remote) = addresses.iter().find(is_remote) {
+            ensure!(
+                self.ca.is_some() || self.unverified,
+                "anyone who poses as {remote} would get the password. Set `ca` to the file of the CA that signed the \
+                 server's certificate for that name, or add `unverified = true` if you trust the network"
+            );
+        }
         let [ca, certificate, key] =
             [self.ca, self.cert, self.key].map(|path| path.map(|path| base_dir.join(path)));
         let pem = |path: &Option<PathBuf>| match path {
@@ -232,7 +246,7 @@ impl LoginConfigSection {
         };
         Ok(LoginWithTlsFiles {
             login: SourceLogin {
-                addresses: self.address.validate(allows_socket)?,
+                addresses,
                 user,
                 password: Secret::new(self.password),
                 ca: pem(&ca)?,
@@ -252,7 +266,8 @@ impl LoginConfigSection {
 mod tests {
     use super::*;
 
-    const SERVER: &str = "[sql]\naddress = 'db0:3306'\nuser = 'admin'\npassword = 'secret'\n";
+    const SERVER: &str =
+        "[sql]\naddress = 'db0:3306'\nuser = 'admin'\npassword = 'secret'\nunverified = true\n";
 
     fn parse(text: &str) -> anyhow::Result<ReplicationEndpointConfig> {
         ReplicationEndpointConfig::parse("side.toml".to_owned(), text, Path::new("/nowhere"), false)
@@ -265,7 +280,7 @@ mod tests {
         let cluster = format!("{SERVER}[cluster]\naddress = ['a:7013', 'b:7013']\n");
         assert!(parse(&cluster).unwrap().binlog().is_err());
         let cluster = parse(&format!(
-            "{cluster}[binlog]\naddress = 'a:7012'\npassword = 'p'"
+            "{cluster}[binlog]\naddress = '[::1]:7012'\npassword = 'p'"
         ))
         .unwrap();
         assert_eq!(cluster.binlog().unwrap().login.user, FOLLOWER_USER);
@@ -292,6 +307,7 @@ mod tests {
         for (text, expected) in [
             (String::new(), "a server needs [sql]"),
             (SERVER.replace("'secret'", "'secret"), "line 4"),
+            (SERVER.replace("true", "false"), "poses as db0:3306"),
             (SERVER.replace(":3306", ""), "not HOST:PORT"),
             (SERVER.replace("'db0:3306'", "[]"), "is empty"),
             (

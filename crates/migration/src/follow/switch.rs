@@ -127,11 +127,11 @@ async fn select_comparison(
     {
         return Ok(None);
     }
-    // Accounts and nodes that were sufficient for a switch in earlier releases remain so.
     for (side, is_source) in [(source, true), (follower, false)] {
         if let Some(obstacle) = side.comparison_obstacle(is_source).await? {
-            eprintln!("The rows of the two sides will not be compared. On {side}, {obstacle}.");
-            return Ok(None);
+            bail!(
+                "cannot compare the rows of the two sides: on {side}, {obstacle}. Grant that, or pass --no-compare"
+            );
         }
     }
     Ok(Some(DataComparison::new(args.pause, args.output)))

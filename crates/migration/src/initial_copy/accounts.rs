@@ -111,7 +111,7 @@ impl AccountCopyPlan {
                 }
             }
         }
-        Ok(())
+        restore_password_ages(target, &self.new).await
     }
 
     pub(crate) fn new_names(&self) -> Vec<&str> {
@@ -172,6 +172,7 @@ impl AccountCopyPlan {
             let roles = roles.unwrap_or_else(|| "NONE".to_owned());
             notes.extend(set_default_roles(target, account, &roles).await?);
             run_for_account(target, account, &to_alter_user(&create)).await?;
+            restore_password_ages(target, std::slice::from_ref(account)).await?;
             for revoke in self.surplus_revokes(account, old) {
                 run_for_account(target, account, &revoke.statement(name)).await?;
             }
@@ -341,6 +342,19 @@ async fn supported_privileges(
         .query_names("list supported privileges", "SHOW PRIVILEGES")
         .await?;
     Ok(names.iter().map(|name| name.to_uppercase()).collect())
+}
+
+async fn restore_password_ages(
+    target: &mut CopyConnection,
+    accounts: &[AccountDefinition],
+) -> Result<(), InitialCopyError> {
+    for account in accounts {
+        for sql in &account.password_statements {
+            run_for_account(target, account, sql).await?;
+        }
+    }
+    let reload = target.run("reload the accounts", "FLUSH LOCAL PRIVILEGES");
+    reload.await.map(drop)
 }
 
 async fn run_for_account(

@@ -117,6 +117,15 @@ impl CopyConnection {
         range.map_err(|source| self.error(source))
     }
 
+    /// See [`AdminSession::stopword_config`].
+    pub(crate) async fn stopword_config(
+        &mut self,
+        table: &TableName,
+    ) -> Result<Option<String>, InitialCopyError> {
+        let config = self.session.stopword_config(table).await;
+        config.map_err(|source| self.error(source))
+    }
+
     /// Closes the session cleanly, so that the server does not log an aborted connection.
     pub(crate) async fn close(self) {
         // The work is complete, so a failure to close the connection does not matter.

@@ -14,7 +14,7 @@ use crate::initial_copy::table_statement::split_clauses;
 /// tables: the kind of object, the property's name, and the query. A query returns the schema, the
 /// object, the part of the object, and the value.
 #[rustfmt::skip]
-const PROPERTY_QUERIES: [(SchemaObjectKind, &str, &str); 7] = [
+const PROPERTY_QUERIES: [(SchemaObjectKind, &str, &str); 9] = [
     (SchemaObjectKind::Table, "row format", "TABLE_SCHEMA, TABLE_NAME, '', ROW_FORMAT FROM information_schema.TABLES"),
     (SchemaObjectKind::Table, "collation of column ", "TABLE_SCHEMA, TABLE_NAME, COLUMN_NAME, \
         REPLACE(COLLATION_NAME, 'utf8mb3', 'utf8') FROM information_schema.COLUMNS \
@@ -25,6 +25,10 @@ const PROPERTY_QUERIES: [(SchemaObjectKind, &str, &str); 7] = [
         FROM information_schema.ROUTINES WHERE ROUTINE_TYPE = 'FUNCTION'"),
     (SchemaObjectKind::Procedure, "body", "ROUTINE_SCHEMA, ROUTINE_NAME, '', ROUTINE_DEFINITION \
         FROM information_schema.ROUTINES WHERE ROUTINE_TYPE = 'PROCEDURE'"),
+    (SchemaObjectKind::Function, "collation of parameter ", "SPECIFIC_SCHEMA, SPECIFIC_NAME, PARAMETER_NAME, \
+        REPLACE(COLLATION_NAME, 'utf8mb3', 'utf8') FROM information_schema.PARAMETERS WHERE ROUTINE_TYPE = 'FUNCTION'"),
+    (SchemaObjectKind::Procedure, "collation of parameter ", "SPECIFIC_SCHEMA, SPECIFIC_NAME, PARAMETER_NAME, \
+        REPLACE(COLLATION_NAME, 'utf8mb3', 'utf8') FROM information_schema.PARAMETERS WHERE ROUTINE_TYPE = 'PROCEDURE'"),
     (SchemaObjectKind::Trigger, "body", "TRIGGER_SCHEMA, TRIGGER_NAME, '', ACTION_STATEMENT FROM information_schema.TRIGGERS"),
     (SchemaObjectKind::Event, "body", "EVENT_SCHEMA, EVENT_NAME, '', EVENT_DEFINITION FROM information_schema.EVENTS"),
 ];

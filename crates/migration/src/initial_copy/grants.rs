@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use quorate_mysqld::{NODE_USERS, RESERVED_USERS};
-use quorate_sql::quote_name;
+use quorate_sql::{quote, quote_name};
 
 use crate::initial_copy::connection::CopyConnection;
 use crate::initial_copy::error::InitialCopyError;
@@ -145,6 +145,8 @@ pub(crate) struct AccountDefinition {
     pub(crate) is_role: bool,
     pub(crate) has_second_password: bool,
     pub(crate) statement: String,
+    /// The statements that restore the age and the history of the password, which `statement` resets.
+    pub(crate) password_statements: Vec<String>,
     pub(crate) grants: Vec<ParsedGrantStatement>,
 }
 
@@ -176,10 +178,10 @@ impl AccountList {
         skip: &[String],
     ) -> Result<Self, InitialCopyError> {
         let sql = "SELECT User, Host, plugin, account_locked = 'Y' AND authentication_string = '', \
-                   JSON_CONTAINS_PATH(User_attributes, 'one', '$.additional_password') \
+                   JSON_CONTAINS_PATH(User_attributes, 'one', '$.additional_password'), password_last_changed \
                    FROM mysql.user ORDER BY 1, 2";
         let mut list = Self::default();
-        for [user, host, plugin, is_role, second] in
+        for [user, host, plugin, is_role, second, changed_at] in
             conn.query_rows("list the accounts", sql).await?
         {
             let name = format!("{}@{}", quote_name(&user), quote_name(&host));
@@ -198,6 +200,7 @@ impl AccountList {
                 plugin,
                 is_role: is_role == "1",
                 has_second_password: second == "1",
+                password_statements: password_statements(conn, &user, &host, &changed_at).await?,
                 statement: conn
                     .query_value("read an account's definition", &create)
                     .await?,
@@ -208,6 +211,35 @@ impl AccountList {
         }
         Ok(list)
     }
+}
+
+async fn password_statements(
+    conn: &mut CopyConnection,
+    user: &str,
+    host: &str,
+    changed_at: &str,
+) -> Result<Vec<String>, InitialCopyError> {
+    let (user, host) = (quote(user), quote(host));
+    let is_account = format!("User = {user} AND Host = {host}");
+    let mut statements = vec![
+        format!(
+            "UPDATE mysql.user SET password_last_changed = NULLIF({}, '') WHERE {is_account}",
+            quote(changed_at)
+        ),
+        format!("DELETE FROM mysql.password_history WHERE {is_account}"),
+    ];
+    let sql = format!(
+        "SELECT Password_timestamp, HEX(Password) FROM mysql.password_history WHERE {is_account}"
+    );
+    for [at, hash] in conn.query_rows("read a password history", &sql).await? {
+        statements.push(format!(
+            "INSERT INTO mysql.password_history (User, Host, Password_timestamp, Password) \
+             VALUES ({user}, {host}, {}, UNHEX({}))",
+            quote(&at),
+            quote(&hash)
+        ));
+    }
+    Ok(statements)
 }
 
 /// Returns the names of the authentication plugins that are active on a server.

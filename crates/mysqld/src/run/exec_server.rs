@@ -42,6 +42,7 @@ pub fn exec_server(args: impl IntoIterator<Item = OsString>) -> io::Error {
 
 /// Starts a new process session and executes the prepared command. Returns only on failure.
 pub(crate) fn exec(prepared: io::Result<Command>) -> io::Error {
+    super::core_dump::include_memory_in_core_dumps();
     let detached = prepared.and_then(|command| start_new_session().map(|()| command));
     match detached {
         Ok(mut command) => command.exec(),

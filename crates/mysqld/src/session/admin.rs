@@ -13,7 +13,6 @@ pub(crate) use quorate_sql::{SYSTEM_SCHEMAS, quote, quote_name};
 use quorate_types::{GtidSet, Uuid};
 
 use crate::install::version::{Version, VersionError};
-use crate::session::filters::BINARY_LOG_STATUS_SINCE;
 use crate::settings::rules::{COMMIT_SAFETY, SEMI_SYNC, TRANSACTION_BYTES_MAX};
 use crate::settings::{SettingViolation, validate_variables};
 
@@ -304,16 +303,6 @@ impl AdminSession {
         let sql = format!("SET GLOBAL gtid_purged='+{gtids}'");
         let action = "add GTIDs to gtid_purged";
         self.execute(action, &sql).await
-    }
-
-    /// Replaces `gtid_executed` with `gtids`, and deletes the binlog. Only for a server that no client can reach.
-    pub async fn replace_gtids(&mut self, gtids: &GtidSet) -> Result<(), AdminSessionError> {
-        let sql = match self.identity().await?.version >= BINARY_LOG_STATUS_SINCE {
-            true => "RESET BINARY LOGS AND GTIDS",
-            false => "RESET MASTER",
-        };
-        self.execute("reset the GTIDs", sql).await?;
-        self.mark_as_executed(gtids).await
     }
 
     pub async fn identity(&mut self) -> Result<MysqldIdentity, AdminSessionError> {

@@ -4,11 +4,12 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use quorate_types::Secret;
+use quorate_types::{GtidSet, Secret};
 
 use crate::host::{DatadirOrProcessError, Host};
 use crate::session::accounts::CLONE_USER;
 use crate::session::admin::{AdminSession, AdminSessionError, quote, required_column};
+use crate::session::filters::BINARY_LOG_STATUS_SINCE;
 
 /// The progress of a clone, as reported by the recipient in `performance_schema.clone_progress`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -128,6 +129,17 @@ fn decode_dir_name(dir: &str) -> Option<Vec<Option<char>>> {
 }
 
 impl AdminSession {
+    /// Durably replaces `gtid_executed` with `gtids`, and deletes the binlog. Only for a server that no client can reach.
+    pub async fn replace_gtids(&mut self, gtids: &GtidSet) -> Result<(), AdminSessionError> {
+        let sql = match self.identity().await?.version >= BINARY_LOG_STATUS_SINCE {
+            true => "RESET BINARY LOGS AND GTIDS",
+            false => "RESET MASTER",
+        };
+        self.execute("reset the GTIDs", sql).await?;
+        self.mark_as_executed(gtids).await?;
+        self.sync_engine().await.map(drop)
+    }
+
     /// Clones the donor at loopback `port` into `dir`, which must not exist. `password` is that
     /// of the donor's [`CLONE_USER`]. This server's own data is not changed, and it keeps running.
     ///

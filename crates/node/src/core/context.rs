@@ -76,7 +76,7 @@ impl NodeContext {
 
     /// Returns whether this node applies the host part of accounts to the addresses of clients.
     pub(crate) fn enforces_hosts(&self) -> bool {
-        self.config.applications.enforces_hosts(Some(self.cluster))
+        self.config.applications.enforces_hosts()
     }
 
     pub(crate) fn applied_state(&self) -> Arc<AppliedState> {

@@ -76,7 +76,7 @@ pub(crate) async fn find_cluster<N: Net, H: Host>(
             return Err(BootstrapError::DataConflictsWithCluster(cluster).into());
         }
         pending.initializes_raft = found.is_none();
-        identity.cluster = found.or_else(|| Some(ClusterId::generate(random.next_u64(), true)));
+        identity.cluster = found.or_else(|| Some(ClusterId::generate(random.next_u64())));
     }
     identity.has_existing_data = pending.initializes_raft && data.is_present()?;
     if identity.has_existing_data {

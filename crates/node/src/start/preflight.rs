@@ -232,8 +232,7 @@ impl<N: Net> PreflightCheck<'_, N> {
     /// Checks the local mysqld directly, in case it is running while its node is not.
     async fn check_local_mysqld(&mut self, secrets: &Secrets) {
         let logins = ServerConnector::new(self.config, secrets);
-        let cluster = self.cluster.map(|(_, cluster)| cluster);
-        let enforces_hosts = self.config.applications.enforces_hosts(cluster);
+        let enforces_hosts = self.config.applications.enforces_hosts();
         let check = async {
             let mut session = logins.control_session(self.net).await.ok()?;
             let facts = session.server_facts().await.ok()?;

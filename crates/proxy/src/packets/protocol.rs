@@ -36,6 +36,7 @@ pub(crate) const CLIENT_COMPRESS: u32 = 1 << 5;
 pub(crate) const CLIENT_ZSTD_COMPRESSION_ALGORITHM: u32 = 1 << 26;
 pub(crate) const COMPRESSION: u32 = CLIENT_COMPRESS | CLIENT_ZSTD_COMPRESSION_ALGORITHM;
 pub(crate) const CLIENT_SSL: u32 = 1 << 11;
+pub(crate) const CLIENT_MULTI_STATEMENTS: u32 = 1 << 16;
 pub(crate) const CLIENT_SESSION_TRACK: u32 = 1 << 23;
 pub(crate) const CLIENT_DEPRECATE_EOF: u32 = 1 << 24;
 /// The capabilities that the proxy adds for sessions that can migrate. With them, the server

@@ -26,14 +26,14 @@ pub(super) async fn close(mut relay: SessionRelay<'_>, reason: CloseReason) {
         return close_after_idle_loss(client, framing, &text).await;
     }
     let is_cancelled = tracker.identity.command.cancellation().is_some();
-    let is_lost_read = reason.is_server_loss()
+    let may_resend = reason.is_server_loss()
         && !is_idle
-        && state.is_resendable_read()
+        && state.is_resendable()
         && !may_have_committed
         && !is_cancelled
         && !tracker.has_left_stale_replica;
     let retry = match state.is_pdo_commit() {
-        _ if is_lost_read => return,
+        _ if may_resend => return,
         true => AutomaticRetry::Harmless,
         // A statement that has lost two servers may be the cause.
         false if !is_idle && (is_cancelled || state.command.is_retry()) => AutomaticRetry::Harmful,

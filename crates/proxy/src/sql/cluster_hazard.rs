@@ -43,6 +43,10 @@ pub(crate) enum ClusterHazard {
     /// Harmless on the primary, so only the read-only port refuses it.
     ChangesReplica,
     ChangesRequiredSetting,
+    /// MySQL does not write the statement to the binlog.
+    DefinesServer,
+    /// The binlog has neither the files nor their rows.
+    ImportsFiles,
     /// MySQL stores an empty account on the primary, but writes the real one to the binlog.
     ProxiesCurrentUser,
     RemovesNodeAccount,
@@ -57,10 +61,16 @@ impl ClusterHazard {
         text: &[u8],
         dialect: SqlDialect,
     ) -> Option<Self> {
-        use StatementKind::{Alter, Drop, Grant, Other, Rename, Set};
+        use StatementKind::{Alter, Create, Drop, Grant, Other, Rename, Set};
         if !matches!(
             kind,
-            Alter(DdlTarget::Other) | Drop(DdlTarget::Other) | Grant | Other | Rename | Set
+            Alter(DdlTarget::Other | DdlTarget::Table)
+                | Create(DdlTarget::Other)
+                | Drop(DdlTarget::Other)
+                | Grant
+                | Other
+                | Rename
+                | Set
         ) {
             return None;
         }
@@ -80,6 +90,9 @@ impl ClusterHazard {
             b"alter" if is(0, &["instance"]) && has(&["disable", "rollback"]) => {
                 Self::ChangesRequiredSetting
             }
+            b"create" | b"alter" | b"drop" if is(0, &["server"]) => Self::DefinesServer,
+            b"import" => Self::ImportsFiles,
+            b"alter" if is(0, &["table"]) && ends_with_file_clause(rest) => Self::ImportsFiles,
             b"install" if is(1, &["group_replication"]) => Self::ChangesRequiredSetting,
             b"uninstall" if is(1, &["clone", "rpl_semi_sync_source"]) => {
                 Self::ChangesRequiredSetting
@@ -150,6 +163,13 @@ impl ClusterHazard {
                 "it would change settings or plugins on which replication, crash recovery or TLS depend. \
                  Leave it out"
             }
+            Self::DefinesServer => {
+                "MySQL does not replicate it, so its effect would be lost at the next change of the primary"
+            }
+            Self::ImportsFiles => {
+                "the replicas would not get the table's file. Import it into a server outside the cluster, and \
+                 load a dump of it with `quorate load`"
+            }
             Self::ProxiesCurrentUser => {
                 "the primary and the replicas would store different accounts. Name the account"
             }
@@ -165,6 +185,17 @@ impl ClusterHazard {
             }
         }
     }
+}
+
+/// Returns whether an `ALTER TABLE` discards or imports the tablespace of the table or of some partitions.
+fn ends_with_file_clause(tokens: &[SqlToken<'_>]) -> bool {
+    let is_clause = |pair: &[SqlToken<'_>]| {
+        pair[0].is_any(&["discard", "import"]) && pair[1].is_any(&["tablespace", "partition"])
+    };
+    let last = tokens
+        .iter()
+        .rfind(|token| **token != SqlToken::Symbol(b';'));
+    last.is_some_and(|last| last.is_word("tablespace")) && tokens.windows(2).any(is_clause)
 }
 
 /// Returns a name or a literal without its quotes or its `@@`.
@@ -219,6 +250,15 @@ mod tests {
             ),
             ("REVOKE ALL ON quorate.* FROM app@quorate", None),
             ("RENAME TABLE user TO quorate", None),
+            ("drop server if exists s", Some(DefinesServer)),
+            ("CREATE USER server", None),
+            ("ALTER TABLE t IMPORT TABLESPACE;", Some(ImportsFiles)),
+            (
+                "ALTER TABLE a.t ALGORITHM = COPY, DISCARD PARTITION p0, p1 TABLESPACE",
+                Some(ImportsFiles),
+            ),
+            ("ALTER TABLE import TABLESPACE = innodb_system", None),
+            ("ALTER TABLE import PARTITION BY HASH (id)", None),
         ] {
             let info = StatementInfo::analyze(text.as_bytes(), SqlDialect::DEFAULT);
             assert_eq!(info.hazard, expected, "{text}");

@@ -55,7 +55,7 @@ impl AccountHostPatternProblem {
                 Severity::Warning,
                 "accounts for the loopback address are open to every client of the application ports",
                 "mysqld sees all these clients as 127.0.0.1. If applications on other machines use these accounts, \
-                 change their host with RENAME USER. Then set applications.host_restrictions = \"enforce\" on all nodes",
+                 change their host with RENAME USER. Then remove applications.host_restrictions on all nodes",
             ),
             Self::MatchesNoClient => (
                 Severity::Warning,

@@ -145,16 +145,15 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         wait_until_free(&state.host).await?;
         clean_up_clone_dirs(&state.host).await?;
         let isolated = TempCloneServerConfig::new(state);
-        let donor = self
+        let ([before, after], added) = self
             .copy_from_donor(&state.host, &isolated, permit, progress)
             .await?;
         self.recipient.on_copied(progress.log_bytes_at_copy_end());
         self.set_progress("verifying the cloned data");
         let cloned = state.host.sibling(CloneTempDir::Cloned);
-        let [before, after] = donor;
-        let verified = self.verify_clone(&cloned, &isolated, &after.purged_on_primary);
-        let (accepted, copy_executed) = verified.await?;
-        let executed = before.executed_by_copy(&after, &copy_executed, &accepted)?;
+        let (accepted, copy_executed) = self.verify_clone(&cloned, &isolated, &added).await?;
+        let executed = before.executed_by_copy(&after, &copy_executed)?;
+        let executed = executed.difference(&added);
         self.set_progress("replacing the data directory with the clone");
         // The copy has never been a primary, so its marker names no epoch.
         cloned.write_marker(&DatadirMarker {
@@ -170,12 +169,12 @@ impl<N: Net, H: Host> JobRunner<N, H> {
 
     /// Starts mysqld on the copy and verifies it. It must start, have the node's accounts, contain
     /// only accepted transactions, and be able to catch up from the log. Returns the accepted set
-    /// and the copy's `gtid_executed`, from which the GTIDs are removed that a client added to `purged_on_primary`.
+    /// and the copy's `gtid_executed`, from which it removes the GTIDs that clients have `added` on the donor.
     async fn verify_clone(
         &self,
         cloned: &H,
         isolated: &TempCloneServerConfig<N>,
-        purged_on_primary: &GtidSet,
+        added: &GtidSet,
     ) -> Result<(Arc<GtidSet>, GtidSet), JobError> {
         if !cloned.claim()? {
             return Err(CloneError::CopyLocked.into());
@@ -200,18 +199,19 @@ impl<N: Net, H: Host> JobRunner<N, H> {
                 result => break result?,
             }
         };
+        // This must not be retried: the copy has no GTIDs at all for a moment.
+        if !added.is_empty() {
+            executed = executed.difference(added);
+            let mut session = isolated.log_in(&server, CONTROL_USER, password).await?;
+            session.replace_gtids(&executed).await?;
+        }
         // A GTID set may be validated only after applying a read index that was obtained after the
         // set was read (A23).
         self.wait_until_applied(None).await;
         let accepted = self.context.accepted();
         let errant = executed.difference(&accepted);
-        if !purged_on_primary.contains_set(&errant) {
-            return Err(CloneError::Errant(errant).into());
-        }
         if !errant.is_empty() {
-            executed = executed.difference(&errant);
-            let mut session = isolated.log_in(&server, CONTROL_USER, password).await?;
-            session.replace_gtids(&executed).await?;
+            return Err(CloneError::Errant(errant).into());
         }
         let seek = self
             .context

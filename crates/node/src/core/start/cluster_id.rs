@@ -94,7 +94,7 @@ impl<'a, N: Net> ClusterFinder<'a, N> {
                 return Err(BootstrapError::PeerHasData(node));
             }
         }
-        Ok(ClusterId::generate(random.next_u64(), true))
+        Ok(ClusterId::generate(random.next_u64()))
     }
 
     /// Polls the peers until one of them belongs to a cluster, and returns that cluster's id.

@@ -97,7 +97,7 @@ pub async fn force_new_cluster<N: Net, H: Host, D: LogDisk>(
     }
     let marker = read_matching_marker(&parts.host, &identity)?;
     let random = SplitMix64::new(parts.seed).next_u64();
-    let new_cluster = ClusterId::generate(random, old_cluster.enforces_hosts_by_default());
+    let new_cluster = ClusterId::generate(random);
     let member = Member {
         incarnation: identity.incarnation,
         address: config.advertised.grpc.to_string(),

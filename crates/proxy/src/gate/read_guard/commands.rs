@@ -11,6 +11,7 @@ use super::access_mode::{
     StatementSetup, may_write_error, prepared_id, try_prepare,
 };
 use super::relay::{PacketRelay, RelayResult, ResponseRules};
+use crate::packets::protocol::CLIENT_MULTI_STATEMENTS;
 use crate::packets::protocol::{
     CLIENT_DEPRECATE_EOF, CLIENT_QUERY_ATTRIBUTES, COM_BINLOG_DUMP, COM_BINLOG_DUMP_GTID,
     COM_CHANGE_USER, COM_DEBUG, COM_FIELD_LIST, COM_INIT_DB, COM_PING, COM_PROCESS_INFO,
@@ -29,7 +30,6 @@ use crate::sql::read_only_check::{
 };
 
 const COM_REGISTER_REPLICA: u8 = 0x15;
-const CLIENT_MULTI_STATEMENTS: u32 = 1 << 16;
 const ER_PARSE_ERROR: u16 = 1064;
 /// The error for a statement that would end an XA transaction.
 const ER_XAER_RMFAIL: u16 = 1399;

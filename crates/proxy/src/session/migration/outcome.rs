@@ -133,8 +133,8 @@ pub(super) async fn respond_from_log(
             state.command.mark_retried();
             return Ok(retry);
         }
-        // WordPress takes any error for an empty result, but repeats a read whose connection was closed.
-        [] if state.is_resendable_read() => {
+        // WordPress continues after any error, but repeats a statement whose connection was closed.
+        [] if state.is_resendable() => {
             return Err(CloseReason::Silent(relay.port.server_lost_error().0));
         }
         [] if retry.is_none() => {

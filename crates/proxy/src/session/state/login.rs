@@ -4,6 +4,7 @@
 use super::inherited::InheritedSettings;
 use super::pins::SessionPins;
 use crate::login::authenticate::ClientAccount;
+use crate::packets::protocol::CLIENT_MULTI_STATEMENTS;
 use crate::packets::protocol::COM_CHANGE_USER;
 use crate::packets::response::split_at_nul;
 use crate::sql::pin_reason::SessionPinReason;
@@ -32,6 +33,9 @@ pub(super) struct LoginParams {
     pub(super) sends_clear_password: bool,
     /// MySQL Connector/Python pings for each new cursor, including the one that sends `ROLLBACK`.
     pub(super) pings_before_statements: bool,
+    /// Whether the client is PHP's mysqli, which WordPress uses. PDO has the same library, and looks
+    /// like it if the application turns multi-statements off.
+    pub(super) is_mysqli: bool,
     scramble: FirstScramble,
 }
 
@@ -39,14 +43,14 @@ impl LoginParams {
     pub(super) fn new(account: &ClientAccount) -> Self {
         const SHA1_BYTES: usize = 20;
         let login = &account.login;
+        let has_attribute = |name: &str| login.attributes.iter().any(|(_, value)| value == name);
         Self {
             user: login.user.clone().into_bytes(),
             collation: login.collation,
             sends_clear_password: account.is_on_socket() && !account.has_tls,
-            pings_before_statements: login
-                .attributes
-                .iter()
-                .any(|(_, value)| value == "mysql-connector-python"),
+            pings_before_statements: has_attribute("mysql-connector-python"),
+            is_mysqli: has_attribute("mysqlnd")
+                && login.capabilities & CLIENT_MULTI_STATEMENTS == 0,
             has_database: login.database.as_ref().is_some_and(|name| !name.is_empty()),
             scramble: match account.proof.response.len() {
                 SHA1_BYTES => FirstScramble::Reused,

@@ -36,13 +36,13 @@ impl SessionState {
             && self.analyze(payload).transaction.may_work()
     }
 
-    /// Returns whether the command in flight is a read outside any transaction that has not been retried. If it
-    /// committed nothing, a framework may send it again on a new connection.
-    pub(crate) fn is_resendable_read(&self) -> bool {
+    /// Returns whether the command in flight is a read, or any statement of PHP's mysqli, that is outside any
+    /// transaction and has not been retried. If it committed nothing, a framework may send it again on a new connection.
+    pub(crate) fn is_resendable(&self) -> bool {
         let info = self.command.info();
         let is_query = info.kind.is_query()
             && info.transaction.commit == StatementCommitBehavior::Transactional;
-        (is_query || info.is_read_only)
+        (is_query || info.is_read_only || self.login.is_mysqli)
             && self.status.autocommits()
             && self.status.is_between_transactions()
             && !self.command.is_retry()

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use quorate_mysqld::{CloneProgress, CloneTempDir, Host, Signal};
 use quorate_net::{Endpoint, Net};
 use quorate_proxy::{CloneTunnel, CloneTunnelError};
-use quorate_types::{NodeId, Secret};
+use quorate_types::{Epoch, GtidSet, NodeId, Secret};
 use tokio::time::Instant;
 
 use super::donor::DonorReplicationState;
@@ -24,14 +24,14 @@ const DONOR_UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl<N: Net, H: Host> JobRunner<N, H> {
     /// Runs `CLONE` on a scratch mysqld, which connects to the donor through the donor's gate.
-    /// Returns the donor's state before and after the copy.
+    /// Returns the donor's state before and after the copy, and the GTIDs that clients had added to its `gtid_purged`.
     pub(super) async fn copy_from_donor(
         &self,
         host: &H,
         isolated: &TempCloneServerConfig<N>,
         permit: GrantedClonePermit,
         progress: &CloneProgressCounter,
-    ) -> Result<[DonorReplicationState; 2], JobError> {
+    ) -> Result<([DonorReplicationState; 2], GtidSet), JobError> {
         self.set_progress("starting a temporary mysqld for the clone");
         let scratch = host.sibling(CloneTempDir::Scratch);
         scratch.create_datadir().await?;
@@ -62,7 +62,10 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         );
         let copy = async {
             let started_at = Instant::now();
+            let epoch = self.context.applied_state().epoch;
             let before = DonorReplicationState::query(&isolated.net, port, password).await?;
+            let added = self.gtids_added_by_clients(permit.donor, epoch, &before.purged);
+            let added = added.await;
             if let Some(collation) = &before.collation {
                 session.set_global("collation_server", collation).await?;
             }
@@ -75,7 +78,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
                     Err(_) if Instant::now() < deadline => {
                         tokio::time::sleep(PROGRESS_POLL_INTERVAL).await
                     }
-                    after => return Ok([before, after?]),
+                    after => return Ok(([before, after?], added)),
                 }
             }
         };
@@ -93,6 +96,24 @@ impl<N: Net, H: Host> JobRunner<N, H> {
             let reason = failure.lock().take();
             reason.map_or(error, |reason| CloneError::Tunnel(reason).into())
         })
+    }
+
+    /// Returns the GTIDs in `purged` that stand for no transaction. That is known only if `donor` has been the primary
+    /// of `epoch` since before they were read: it began with accepted GTIDs only, and purges no binlog with others.
+    async fn gtids_added_by_clients(
+        &self,
+        donor: NodeId,
+        epoch: Option<Epoch>,
+        purged: &GtidSet,
+    ) -> GtidSet {
+        if !self.context.accepted().contains_set(purged) {
+            self.wait_until_applied(None).await;
+        }
+        let applied = self.context.applied_state();
+        match applied.epoch == epoch && applied.primary == Some(donor) {
+            true => purged.difference(&applied.accepted),
+            false => GtidSet::new(),
+        }
     }
 
     /// Publishes the progress of the copy in the status, and to the Raft leader.

@@ -13,9 +13,7 @@ use crate::core::jobs::{CloneError, JobError};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct DonorReplicationState {
     pub(super) executed: GtidSet,
-    /// The `gtid_purged` of a primary, or else empty. Those of these GTIDs that the log does not have were added by a
-    /// client, and stand for no transaction.
-    pub(super) purged_on_primary: GtidSet,
+    pub(super) purged: GtidSet,
     /// Whether the donor may have committed out of log order. That is the case for a replica set up
     /// by an older release, which does not log the transactions that it applies.
     pub(super) is_unordered: bool,
@@ -39,13 +37,9 @@ impl DonorReplicationState {
         let executed = session.gtid_executed().await?;
         let logs_applied = session.logs_replica_updates().await?;
         let is_replica = session.is_read_only().await?;
-        let purged_on_primary = match is_replica {
-            true => GtidSet::new(),
-            false => session.gtid_purged().await?,
-        };
         Ok(Self {
             executed,
-            purged_on_primary,
+            purged: session.gtid_purged().await?,
             is_unordered: is_replica && !logs_applied,
             collation: session.global_variables().await?.remove("collation_server"),
         })
@@ -58,7 +52,6 @@ impl DonorReplicationState {
         self,
         after: &Self,
         copy_executed: &GtidSet,
-        accepted: &GtidSet,
     ) -> Result<GtidSet, JobError> {
         if self.is_unordered != after.is_unordered {
             return Err(CloneError::DonorRoleChanged.into());
@@ -68,8 +61,7 @@ impl DonorReplicationState {
             // Such a replica records every executed statement in `gtid_executed`.
             executed.union(copy_executed);
         }
-        let removed = after.purged_on_primary.difference(accepted);
-        Ok(executed.difference(&removed))
+        Ok(executed)
     }
 }
 
@@ -82,7 +74,7 @@ mod tests {
         DonorReplicationState {
             collation: None,
             executed: set(intervals),
-            purged_on_primary: GtidSet::new(),
+            purged: GtidSet::new(),
             is_unordered,
         }
     }
@@ -90,27 +82,16 @@ mod tests {
     #[test]
     fn unordered_donor_does_not_imply_earlier_gtids() {
         let copy_executed = set("1-4:6-9");
-        let ordered = donor("1-6", false).executed_by_copy(
-            &donor("1-10", false),
-            &copy_executed,
-            &set("1-10"),
-        );
+        let ordered = donor("1-6", false).executed_by_copy(&donor("1-10", false), &copy_executed);
         assert_eq!(
             ordered.unwrap(),
             set("1-6"),
             "7 to 9 were committed in log order"
         );
-        let unordered = donor("1-4:6", true).executed_by_copy(
-            &donor("1-4:6-10", true),
-            &copy_executed,
-            &set("1-10"),
-        );
+        let unordered =
+            donor("1-4:6", true).executed_by_copy(&donor("1-4:6-10", true), &copy_executed);
         assert_eq!(unordered.unwrap(), set("1-4:6-9"), "5 is missing");
-        let promoted = donor("1-6", true).executed_by_copy(
-            &donor("1-10", false),
-            &copy_executed,
-            &set("1-10"),
-        );
+        let promoted = donor("1-6", true).executed_by_copy(&donor("1-10", false), &copy_executed);
         assert!(matches!(
             promoted,
             Err(JobError::Clone(CloneError::DonorRoleChanged))
