@@ -49,10 +49,12 @@ function transfer(wpdb $wpdb, Request $request): void
 
 function deposit(wpdb $wpdb, Request $request): void
 {
+    // The proxy does not retry a write of this size, such as a long post, so wpdb has to repeat it.
+    $padding = $request->willPauseAt('middle') ? str_repeat(' ', 70_000) : '';
     $request->pauseAt('begin', 'middle', 'commit');
     for ($attempt = 1; ; $attempt++) {
         try {
-            wordpressCheck($wpdb->query($wpdb->prepare(DEPOSIT, $request->id)));
+            wordpressCheck($wpdb->query($wpdb->prepare($padding . DEPOSIT, $request->id)));
             return;
         } catch (RuntimeException $error) {
             if ($error->getCode() !== 1213 || $attempt === $request->attempts) {

@@ -15,6 +15,11 @@ final class Request
         $this->attempts = $retry === 'retry' ? 3 : 1;
     }
 
+    public function willPauseAt(string $point): bool
+    {
+        return $this->pause === $point;
+    }
+
     public function pauseAt(string ...$points): void
     {
         if (in_array($this->pause, $points, true)) {

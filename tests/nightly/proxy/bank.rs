@@ -91,11 +91,9 @@ async fn wordpress_repeats_a_write_that_the_proxy_cannot_retry() {
     let dir = tempfile::tempdir().expect("create a directory");
     let is_selected = |case: &BankCase| case.framework == "wordpress" && case.is_autocommit();
     let mut bank = start_bank("bank-wordpress", dir.path(), false, is_selected).await;
-    let trigger = "CREATE TRIGGER audit AFTER INSERT ON deposits FOR EACH ROW DO 0";
-    bank.cluster.connect(ENTRY).await.run_all(&[trigger]).await;
     let round = Round {
         fault: Fault::Freeze,
-        pause: "commit",
+        pause: "middle",
         retry: "once",
     };
     assert_eq!(bank.clients.len(), 1);
