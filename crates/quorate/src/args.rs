@@ -93,11 +93,11 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Members(MembersCommand),
     Check(CheckArgs),
-    /// Check that the tables on all replicas match the primary.
+    /// Check that the tables, definitions and accounts on all replicas match the primary.
     ///
     /// Tables are compared one at a time, in key ranges, each at a single position in the log. No
     /// table is locked, but commits pause briefly for each range. The exit code is 1 if a table
-    /// differs or could not be compared.
+    /// differs or could not be compared. A replica that differs is then cloned, unless `verify.repair` is false.
     Verify(VerifyArgs),
     /// Search, inspect and export binlogs.
     #[command(subcommand)]

@@ -317,6 +317,8 @@ fn variables(process: &Arc<Process>, lower: &str) -> StatementResponse {
 fn variable(process: &Arc<Process>, name: &str) -> Option<String> {
     match name {
         "gtid_executed" => Some(process.executed_set().to_string()),
+        // A node looks there only for GTIDs that a client has added, which no simulated client does.
+        "gtid_purged" => Some(String::new()),
         "server_uuid" => Some(process.with_datadir(|dir| dir.uuid)?.to_string()),
         "version" => Some(process.machine.with(|state| state.version).to_owned()),
         "server_id" => Some(process.settings.server_id.to_string()),

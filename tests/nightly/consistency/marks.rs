@@ -55,7 +55,7 @@ async fn assert_all_have(cluster: &Cluster, value: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn marked_servers_serve_nobody_until_an_operator_chooses_one() {
+async fn marked_servers_serve_no_clients_until_an_operator_chooses_one() {
     let (mut cluster, primary) = start_with_table("marks-only-marked", NO_REPAIR).await;
     let replicas = cluster.others(primary);
     for node in &replicas {

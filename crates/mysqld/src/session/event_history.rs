@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::session::events::ScheduledEvent;
 
-/// Tells an operator what to do about events whose status is unknown.
+/// The remedy for events whose status is unknown.
 pub const UNKNOWN_EVENTS_ADVICE: &str =
     "run ALTER EVENT … ENABLE or DISABLE for each on the primary";
 

@@ -29,7 +29,7 @@ pub struct SqlLogBinAssignment {
 }
 
 impl AdminSession {
-    /// Returns `None` if nobody has assigned the variable since mysqld started. MySQL does not document that it records
+    /// Returns `None` if the variable has not been assigned since mysqld started. MySQL does not document that it records
     /// the assignments of sessions, but does so even without the Performance Schema.
     pub async fn last_sql_log_bin_assignment(
         &mut self,

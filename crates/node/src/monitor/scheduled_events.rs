@@ -89,7 +89,7 @@ impl<N: Net, H: Host> PeriodicCheck<N, H> for EventRecordRefresh {
                 Some(record) if record.events.is_empty() => Some(record),
                 None => None,
                 Some(mut own) => {
-                    // `CREATE EVENT IF NOT EXISTS` must not decide the status of an event that the history lacks.
+                    // `CREATE EVENT IF NOT EXISTS` must not decide the status of an event that is missing from the history.
                     own.events
                         .iter_mut()
                         .for_each(|event| event.is_unknown = true);

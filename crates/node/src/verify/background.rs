@@ -162,7 +162,7 @@ impl BackgroundConsistencyCheck<'_> {
         };
     }
 
-    /// Tells a former primary that it is equal in `table`. Marks are left to their own, stricter comparison.
+    /// Notifies a former primary that it is equal in `table`. Marks are left to their own, stricter comparison.
     async fn publish_equal(&mut self, table: &TableName) {
         let Some((start, mut nodes)) = self.equal_so_far.take() else {
             return;

@@ -33,7 +33,7 @@ struct TableScan {
     skipped_since: Option<Instant>,
 }
 
-/// What has yet to be compared in this epoch.
+/// The tables and definitions that have yet to be compared in this epoch.
 #[derive(Debug, Default)]
 struct UnloggedQueue {
     tables: BTreeMap<TableName, TableScan>,

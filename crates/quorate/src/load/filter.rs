@@ -145,7 +145,7 @@ impl DumpFilter {
                 "(@@sql_mode LIKE '%NO_BACKSLASH_ESCAPES%') = {}",
                 self.syntax.dialect.backslash_escapes
             );
-            self.fail_if(&is_wrong, "quorate load cannot tell what a backslash means: set sql_mode to a literal in the dump", out)?;
+            self.fail_if(&is_wrong, "quorate load cannot determine whether a backslash is an escape character: set sql_mode to a literal in the dump", out)?;
             self.is_dialect_confirmed = true;
         }
         let (kind, mut tokens) = (StatementKind::of(statement.tokens()), statement.tokens());

@@ -146,8 +146,8 @@ impl UnloggedWriteCheck {
         if !added.is_empty() {
             tracing::error!(gtids = %added, "gtid_purged was changed on the primary");
             let finding = format!(
-                "{} GTIDs that the cluster does not have were added to gtid_purged, so this server \
-                 will be cloned once it is a replica. Load dumps with `quorate load`",
+                "{} GTIDs that the cluster does not have were added to gtid_purged, which costs this \
+                 server one clone when it stops being the primary. Load dumps with `quorate load`",
                 added.count()
             );
             publish(context, finding);

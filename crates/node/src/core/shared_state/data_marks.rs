@@ -14,7 +14,7 @@ use tokio::sync::{Mutex, watch};
 /// The maximum number of marks that the status lists. All of them are stored.
 const LISTED_MAX: usize = 100;
 
-/// What a mark's name refers to.
+/// The kind of object that a mark names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum MarkKind {
