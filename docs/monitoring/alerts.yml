@@ -231,7 +231,7 @@ groups:
         for: 1d
         labels: { severity: info }
         annotations:
-          summary: "A node still runs an older Quorate version, which keeps new features disabled: `quorate status` shows which node"
+          summary: "A node still runs an older Quorate version than another node: `quorate status` shows which node"
           manual: docs/troubleshooting/alerts.md#quorateupgradeunfinished
 
       - alert: QuorateMessagesLost
