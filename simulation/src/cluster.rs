@@ -6,7 +6,6 @@
 
 mod admin;
 mod converge;
-mod former_names;
 mod hosts;
 mod inspect;
 mod links;
@@ -34,7 +33,7 @@ use writes::RowKeyAllocator;
 
 pub use crate::invariants::Violation;
 pub use crate::world::Setup;
-pub use inspect::{Rare, RareEventCounts};
+pub use inspect::RareEventCounts;
 
 /// Timeout for a new cluster to start serving when there are no faults.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);

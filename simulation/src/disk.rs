@@ -26,9 +26,6 @@ pub enum SyncBehavior {
     SyncsNoVotes,
 }
 
-// The released name.
-pub use self::SyncBehavior as Honesty;
-
 /// An in-memory Raft log disk with fault injection.
 #[derive(Clone, Debug)]
 pub(crate) struct SimulatedDisk {

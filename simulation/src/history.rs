@@ -50,9 +50,6 @@ pub struct MissingRow {
     pub at: Duration,
 }
 
-// The released name.
-pub use self::MissingRow as Missing;
-
 /// All requests that the simulated clients sent during a run.
 #[derive(Clone, Debug, Default)]
 pub struct History {

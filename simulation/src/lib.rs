@@ -34,7 +34,7 @@ mod stall;
 mod workload;
 mod world;
 
-pub use cluster::{Cluster, Rare, RareEventCounts, Setup, Violation, replacement};
-pub use disk::{Honesty, SyncBehavior};
+pub use cluster::{Cluster, RareEventCounts, Setup, Violation, replacement};
+pub use disk::SyncBehavior;
 pub use network::{Clock, MachineNet, SimulatedNet};
 pub use random::Random;

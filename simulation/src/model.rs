@@ -25,8 +25,8 @@ mod world;
 
 use std::fmt;
 
-pub use bounds::{Bounds, DISABLED_RULE_CASES, LARGE, LEFT_OUT, NOT_MISSED, REDUNDANT_RULE, SMALL};
-pub use search::{ModelCheckerVerdict, Verdict};
+pub use bounds::{Bounds, DISABLED_RULE_CASES, LARGE, REDUNDANT_RULE, SMALL};
+pub use search::ModelCheckerVerdict;
 pub use world::Faults;
 
 use cluster::ClusterModel;
@@ -76,9 +76,6 @@ pub enum DisabledRule {
     /// Keeps a server with errant transactions in service, instead of cloning it.
     ErrantIsCloned,
 }
-
-// The released name.
-pub use self::DisabledRule as Omission;
 
 /// The label of a state transition, used to print counterexamples.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -180,9 +177,6 @@ pub struct ModelCheckResult {
     pub states: usize,
     pub verdict: ModelCheckerVerdict,
 }
-
-// The released name.
-pub use self::ModelCheckResult as Checked;
 
 impl ModelCheckResult {
     /// Returns whether the search found a counterexample to safety or liveness.

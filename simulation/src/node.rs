@@ -128,8 +128,8 @@ async fn wait_for_stop_request(world: &SharedSimulationState, node: NodeId) {
 
 fn parse_config(world: &SharedSimulationState, node: NodeId, dir: &Path) -> Result<Config, Error> {
     let (setup, has_proxy) = world.with(|state| (state.setup.clone(), state.has_proxy));
-    let mut text = config_text(node, &world.nodes(), &scaled_timing(setup.timing_factor()));
-    if setup.keeps_sessions {
+    let mut text = config_text(node, &world.nodes(), &scaled_timing(setup.timing_factor));
+    if setup.migrates_sessions {
         text += enable_session_migration(dir)?;
     }
     let mut config = Config::parse(&text, dir).map_err(|errors| format!("{errors:?}"))?;
@@ -163,8 +163,6 @@ async fn start(world: &SharedSimulationState, node: NodeId) -> Result<Node, Erro
     config.timing = world
         .with(|state| state.timing.clone())
         .unwrap_or(config.timing);
-    // Simulated connections have no source addresses.
-    config.applications.host_restrictions = quorate_config::HostRestrictions::Ignore;
     // A repair writes its request to keep the previous data into the real directory.
     std::fs::create_dir_all(config.mysql_dir())?;
     let settings = quorate_mysqld::MysqldSettings::new(

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use clap::Parser;
 use futures_util::FutureExt;
 use quorate_tests::{
     Cluster, ClusterOptions, DiskFaultShim, PacketFilter, SqlClient, SqlError,
-    client_port_tls_config, exec_in_private_network, mysql, wait_for,
+    exec_in_private_network, mysql, wait_for,
 };
 use quorate_types::SplitMix64;
 use tokio::time::Instant;
@@ -53,12 +53,12 @@ struct Args {
     /// Give each node its own network namespace and the configuration of `quorate init`. Machines
     /// then also lose power, and every second round checks how long each client is blocked. Requires
     /// root.
-    #[arg(long, conflicts_with_all = ["lose_packets", "keep_sessions", "follow", "list_rounds"])]
+    #[arg(long, conflicts_with_all = ["lose_packets", "pass_through", "follow", "list_rounds"])]
     machines: bool,
-    /// Configure a TLS certificate for the application ports, as `quorate init` does. This enables
-    /// session migration after a failover, and online schema change for large tables.
+    /// Configure no certificate for the application ports, unlike `quorate init`. They then only forward bytes, without
+    /// session migration or online schema changes.
     #[arg(long)]
-    keep_sessions: bool,
+    pass_through: bool,
     /// Timeout in seconds for each stage of recovery: accepting writes, all nodes healthy, and
     /// identical data on all servers.
     #[arg(
@@ -77,7 +77,7 @@ struct Args {
     workload: Vec<Workload>,
     /// Instead of the usual rounds, let the cluster follow a standalone server under load, and
     /// switch the writes back and forth during the faults.
-    #[arg(long, conflicts_with_all = ["full_disks", "lose_packets", "keep_sessions", "workload", "list_rounds"])]
+    #[arg(long, conflicts_with_all = ["full_disks", "lose_packets", "pass_through", "workload", "list_rounds"])]
     follow: bool,
     /// Print the workloads and faults of the first COUNT rounds for the seed, and exit.
     #[arg(long, value_name = "COUNT")]
@@ -170,23 +170,14 @@ fn binary_path(args: &Args) -> String {
         .to_owned()
 }
 
-fn cluster_options(
-    args: &Args,
-    binary: &str,
-    certs: &Path,
-    shim: Option<&DiskFaultShim>,
-) -> ClusterOptions {
+fn cluster_options(args: &Args, shim: Option<&DiskFaultShim>) -> ClusterOptions {
     let mut config = RETENTION_CONFIG.to_owned();
-    if args.keep_sessions {
-        config += &client_port_tls_config(&certs.join("ports"), binary);
-        // Use the former name of `online_or_plain`, because `--program` may be a released binary.
-        config += "alter_table = \"steps_or_plain\"\n";
-        if args.program.is_none() {
-            config += "plain_alter_max_ms = 0\n";
-        }
+    if !args.pass_through {
+        config += "[applications]\nalter_table = \"online_or_plain\"\nplain_alter_max_ms = 0\n";
     }
     ClusterOptions {
         config,
+        port_certificate: !args.pass_through,
         machines: args.machines,
         environment: shim
             .map(|shim| shim.environment.clone())
@@ -214,12 +205,10 @@ async fn run(args: &Args, duration: Duration) -> Result<(), Violation> {
     if args.machines {
         exec_in_private_network().await;
     }
-    let certs =
-        tempfile::tempdir().expect("failed to create a temporary directory for certificates");
     let shim = args
         .machines
         .then(|| DiskFaultShim::build(&test_name(args)));
-    let options = cluster_options(args, binary, certs.path(), shim.as_ref());
+    let options = cluster_options(args, shim.as_ref());
     let mut random = SplitMix64::new(args.seed);
     let mut cluster = Cluster::prepare(&test_name(args), binary, options).await;
     match random.below(BOOTSTRAP_WRITES_ONE_IN) {

@@ -2,32 +2,10 @@
 //! of the Helm chart, still exist. `.ci/containers` tests their effects.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 
 use quorate_tests::ReleasedList;
 
-use crate::source_literals::production_code;
-
-const COMPOSE_FILE: &str = include_str!("../../crates/quorate/containers/compose/compose.yaml");
 const CHART_VALUES: &str = include_str!("../../crates/quorate/containers/chart/values.yaml");
-
-#[test]
-fn released_image_variables_are_read() {
-    let crates = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates");
-    let code = ["quorate/src", "client/src"]
-        .map(|dir| production_code(&crates.join(dir)))
-        .concat();
-    ReleasedList::load("image-variables.txt").assert_all(|entry| {
-        match entry.strip_suffix("_FILE") {
-            // One function appends the suffix to the name of each variable that it reads.
-            Some(name) => code.contains(&format!("\"{name}\"")) && code.contains("}_FILE\""),
-            None => {
-                code.contains(&format!("\"{entry}\""))
-                    || COMPOSE_FILE.contains(&format!("${{{entry}"))
-            }
-        }
-    });
-}
 
 /// Returns the dotted path of each key in a YAML map that has two spaces per level, and whose
 /// inline maps are not nested.

@@ -32,6 +32,10 @@ pub fn generate_certs(out: &Path, binary: &str, nodes: u64) {
 #[must_use]
 pub fn client_port_tls_config(certs: &Path, binary: &str) -> String {
     generate_certs(certs, binary, 1);
+    port_tls_section(certs)
+}
+
+pub(crate) fn port_tls_section(certs: &Path) -> String {
     format!(
         "[applications]\ncert = {:?}\nkey = {:?}\n",
         certs.join("node-1.pem"),

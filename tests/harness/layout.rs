@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use quorate_config::Secrets;
 use quorate_types::NodeId;
 
-use crate::certificates::{generate_certs, load_node_tls};
+use crate::certificates::{generate_certs, load_node_tls, port_tls_section};
 use crate::entry_point::EntryPoint;
 use crate::node_process::{NodePorts, NodeProcess};
 use crate::options::ClusterOptions;
@@ -28,6 +28,9 @@ impl ClusterLayout<'_> {
     /// Generates the secrets file with the account passwords, and certificates next to it if the
     /// test uses TLS.
     pub(crate) fn generate_secrets(self) {
+        if self.adds_port_certificate() {
+            generate_certs(&self.port_certs_dir(), self.binary, 1);
+        }
         if self.options.certs {
             return generate_certs(&self.certs_dir(), self.binary, self.options.nodes);
         }
@@ -39,6 +42,26 @@ impl ClusterLayout<'_> {
 
     pub(crate) fn certs_dir(self) -> PathBuf {
         self.dir.join("certs")
+    }
+
+    fn port_certs_dir(self) -> PathBuf {
+        self.dir.join("port-certs")
+    }
+
+    fn adds_port_certificate(self) -> bool {
+        self.options.port_certificate && !self.options.config.contains("\ncert = ")
+    }
+
+    /// Returns the test's own sections, with the certificate for the application ports.
+    fn extra_sections(self) -> String {
+        const HEADER: &str = "[applications]\n";
+        let config = &self.options.config;
+        let section = port_tls_section(&self.port_certs_dir());
+        match (self.adds_port_certificate(), config.contains(HEADER)) {
+            (false, _) => config.clone(),
+            (true, true) => config.replacen(HEADER, &section, 1),
+            (true, false) => format!("{config}\n{section}"),
+        }
     }
 
     fn secrets_path(self) -> PathBuf {
@@ -102,7 +125,7 @@ impl ClusterLayout<'_> {
             peers,
             self.tls_section(node.id),
             timing,
-            self.options.config.clone(),
+            self.extra_sections(),
         ]
         .join("\n")
     }

@@ -18,6 +18,9 @@ pub struct ClusterOptions {
     /// Whether the nodes use TLS, with certificates that `quorate certs` generates in `certs/`.
     /// Their feed and HTTP ports then listen on an address that Quorate treats as non-loopback.
     pub certs: bool,
+    /// Whether the application ports have a certificate, as `quorate init` configures them, so that sessions migrate. If
+    /// not, and `config` names none either, the ports only forward bytes.
+    pub port_certificate: bool,
     /// Additional environment variables for every sidecar and the mysqld that it starts.
     pub environment: Vec<(String, String)>,
     /// The ID of a witness node, which votes but has no mysqld.
@@ -52,6 +55,7 @@ impl Default for ClusterOptions {
             mysqld_extra: Vec::new(),
             mysqld_config: String::new(),
             certs: false,
+            port_certificate: true,
             environment: Vec::new(),
             witness: None,
             relays: true,
@@ -72,6 +76,15 @@ impl ClusterOptions {
         Self {
             timing: String::new(),
             ..Self::default()
+        }
+    }
+
+    /// Returns these options without a certificate for the application ports, which then only forward bytes.
+    #[must_use]
+    pub fn pass_through(self) -> Self {
+        Self {
+            port_certificate: false,
+            ..self
         }
     }
 

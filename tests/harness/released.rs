@@ -5,6 +5,8 @@ use std::process::Command;
 
 use quorate_mysqld::{FileLock, default_cache};
 
+use crate::options::ClusterOptions;
+
 /// The environment variable that names a directory of prebuilt `quorate-<commit>` binaries.
 const PREBUILT_DIR_VARIABLE: &str = "QUORATE_RELEASED_DIR";
 
@@ -30,7 +32,16 @@ impl Release {
     /// Added `quorate.synced-gtids`, `quorate history`, `proxy.toml` and `members.txt`.
     pub const V0_4_0: Self = Self::new("874ebe05", "0.4.0");
     /// Added `quorate install`, `quorate init --from` and `admit_without_migration`.
-    pub const V0_5_0: Self = Self::new("376e20f0", "0.5.0");
+    pub const V0_5_0: Self = Self::new("11c505ce", "0.5.0");
+
+    /// Returns the options for a cluster that this release bootstraps. The first ones have no session migration.
+    #[must_use]
+    pub fn cluster_options(self) -> ClusterOptions {
+        ClusterOptions {
+            port_certificate: self.version >= "0.3.0",
+            ..ClusterOptions::default()
+        }
+    }
 
     const fn new(commit: &'static str, version: &'static str) -> Self {
         Self { commit, version }

@@ -18,6 +18,16 @@ impl Cluster {
         [self.others(primary), vec![primary]].concat()
     }
 
+    /// Stops all nodes cleanly, starts them with another binary, and waits until they are healthy.
+    pub async fn restart_all_with(&mut self, binary: &str) {
+        self.shut_down_nodes().await;
+        for node in self.nodes.values_mut() {
+            node.replace_binary(Path::new(binary));
+            node.start(false);
+        }
+        self.wait_until_healthy(TIMEOUT).await;
+    }
+
     /// Stops a node cleanly, starts it with another binary, and waits until all nodes are healthy.
     pub async fn restart_with(&mut self, id: NodeId, binary: &str) {
         let node = self.node_mut(id);

@@ -96,11 +96,15 @@ impl Cluster {
             .await
     }
 
+    /// Starts a proxy of another version.
+    pub async fn spawn_proxy_of(&self, binary: &str) -> ProxyProcess {
+        self.spawn_proxy_with(binary, &self.ids(), Default::default(), None)
+            .await
+    }
+
     /// Starts a proxy of another version, and waits until it is ready.
     pub async fn start_proxy_of(&self, binary: &str) -> ProxyProcess {
-        let proxy = self
-            .spawn_proxy_with(binary, &self.ids(), Default::default(), None)
-            .await;
+        let proxy = self.spawn_proxy_of(binary).await;
         proxy.wait_until_ready().await;
         proxy
     }

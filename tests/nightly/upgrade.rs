@@ -1,14 +1,17 @@
 //! Tests of upgrades from each released version of Quorate, and of rolling upgrades of MySQL.
 
+mod all_stopped;
 mod backups;
 mod follow;
 mod mysql_series;
+mod refusal;
 mod rolling;
 mod schema_change;
 
 use std::time::Duration;
 
-use quorate_tests::{Cluster, RowWriter, messages};
+use quorate_tests::{Cluster, Release, RowWriter, messages};
+use quorate_types::release::is_supported_peer;
 
 use crate::BINARY;
 
@@ -42,6 +45,22 @@ fn assert_only_expected_warnings(cluster: &Cluster) {
                 "the current version logged {fragment:?} on node {id}"
             );
         }
+    }
+}
+
+/// Upgrades the nodes one by one where the release allows that, and otherwise all at once. Calls `after_step` each time.
+async fn upgrade(
+    cluster: &mut Cluster,
+    release: Release,
+    mut after_step: impl AsyncFnMut(&Cluster),
+) {
+    if !is_supported_peer(release.version) {
+        cluster.restart_all_with(BINARY).await;
+        return after_step(cluster).await;
+    }
+    for id in cluster.upgrade_order().await {
+        cluster.restart_with(id, BINARY).await;
+        after_step(cluster).await;
     }
 }
 

@@ -162,7 +162,7 @@ async fn rolling_upgrade_with_witness_and_learner() {
     view.nodes.insert(NodeId(4), learner);
     node(&mut view, 3).role = Role::Witness;
     node(&mut view, 3).mysql_address.clear();
-    node(&mut view, 2).program_version = NodeView::OLDEST_PROGRAM.to_owned();
+    node(&mut view, 2).program_version = "0.1.0".to_owned();
     let outdated = OutdatedNode {
         features: vec!["backups".to_owned()],
         why: "node 2 must be upgraded to enable backups".to_owned(),

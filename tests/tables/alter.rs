@@ -56,7 +56,7 @@ impl AlterTestbed {
         let options = ClusterOptions {
             nodes,
             // Released versions know `online_or_plain` only by this name.
-            config: ports + "alter_table = \"steps_or_plain\"\n" + force_copy_config(binary),
+            config: ports + "alter_table = \"online_or_plain\"\n" + force_copy_config(binary),
             mysqld_extra: vec![
                 "--binlog_row_value_options=PARTIAL_JSON".to_owned(),
                 "--innodb_stats_auto_recalc=OFF".to_owned(),

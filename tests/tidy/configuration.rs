@@ -129,10 +129,7 @@ fn every_key_has_a_type_a_default_and_a_meaning() {
             violations.push(format!("{REFERENCE_PAGE}: incomplete row {row:?}"));
         }
     }
-    let mut described = first_column(&page, KEY_TABLE_HEADER);
-    for row in table_rows(&page, "| key | former name |") {
-        described.extend(backticked(row[1]).map(str::to_owned));
-    }
+    let described = first_column(&page, KEY_TABLE_HEADER);
     for key in known_keys().difference(&described) {
         violations.push(format!("{REFERENCE_PAGE}: config key `{key}` has no row"));
     }

@@ -2,7 +2,6 @@
 //! existing backups. The on-disk layout is defined in `crate::store`.
 
 mod create;
-mod legacy;
 mod list;
 mod notify;
 mod prune;
@@ -13,7 +12,6 @@ mod sink;
 mod verify;
 
 use self::create::BackupCreateArgs;
-use self::legacy::LegacyBackupArgs;
 use self::list::BackupListArgs;
 use self::prune::PruneArgs;
 use self::schedule::ScheduleArgs;
@@ -24,20 +22,12 @@ use self::verify::VerifyArgs;
 /// Restore a backup with `quorate restore`. If `quorate archive` is running, you can restore to any
 /// point in time after the backup.
 #[derive(Debug, clap::Args)]
-#[command(
-    args_conflicts_with_subcommands = true,
-    subcommand_negates_reqs = true,
-    arg_required_else_help = true,
-    override_usage = "quorate backup <COMMAND>"
-)]
 pub struct BackupArgs {
     #[command(subcommand)]
-    command: Option<BackupCommand>,
-    #[command(flatten)]
-    legacy: LegacyBackupArgs,
+    command: BackupCommand,
 }
 
-#[derive(Clone, Debug, clap::Subcommand)]
+#[derive(Debug, clap::Subcommand)]
 enum BackupCommand {
     Create(BackupCreateArgs),
     List(BackupListArgs),
@@ -46,29 +36,19 @@ enum BackupCommand {
     Schedule(ScheduleArgs),
 }
 
-impl BackupArgs {
-    /// Returns the subcommand that was given, or the one that the legacy flags select.
-    fn to_command(&self) -> anyhow::Result<BackupCommand> {
-        match &self.command {
-            Some(command) => Ok(command.clone()),
-            None => self.legacy.to_command(),
-        }
-    }
-}
-
 pub async fn run(args: &BackupArgs) -> anyhow::Result<()> {
-    match args.to_command()? {
-        BackupCommand::Create(args) => create::run(&args).await,
-        BackupCommand::List(args) => list::run(&args),
-        BackupCommand::Verify(args) => Box::pin(verify::run(&args)).await,
-        BackupCommand::Prune(args) => prune::run(&args).await,
-        BackupCommand::Schedule(args) => Box::pin(schedule::run(&args)).await,
+    match &args.command {
+        BackupCommand::Create(args) => create::run(args).await,
+        BackupCommand::List(args) => list::run(args),
+        BackupCommand::Verify(args) => Box::pin(verify::run(args)).await,
+        BackupCommand::Prune(args) => prune::run(args).await,
+        BackupCommand::Schedule(args) => Box::pin(schedule::run(args)).await,
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use clap::{CommandFactory, Parser};
+    use clap::Parser;
 
     use super::*;
 
@@ -80,25 +60,7 @@ mod tests {
 
     fn parse(line: &str) -> anyhow::Result<BackupCommand> {
         let args = std::iter::once("backup").chain(line.split_whitespace());
-        TestCommand::try_parse_from(args)?.backup.to_command()
-    }
-
-    #[test]
-    fn legacy_flags_select_the_same_command() {
-        let create = "--addr a:1,b:1 --certs tls --node 2 --rate 1MB --keep 7";
-        for (flag, subcommand, options) in [
-            ("--out dir", "create dir", create),
-            ("--out -", "create -", "--addr a:1"),
-            ("--out list", "create list", "--addr a:1"),
-            ("--list dir", "list dir", ""),
-            ("--verify dir", "verify dir", ""),
-            ("--verify dir", "verify dir", "--addr a:1 --mysqld bin"),
-            ("--prune dir", "prune dir", "--keep 14d"),
-            ("--prune dir", "prune dir", "--keep 14d --dry-run"),
-        ] {
-            let [old, new] = [flag, subcommand].map(|form| parse(&format!("{form} {options}")));
-            assert_eq!(format!("{:?}", old.unwrap()), format!("{:?}", new.unwrap()));
-        }
+        Ok(TestCommand::try_parse_from(args)?.backup.command)
     }
 
     #[test]
@@ -110,11 +72,6 @@ mod tests {
             "list dir --keep 1",
             "verify dir --keep 1",
             "prune dir",
-            "--dry-run prune dir --keep 1",
-            "--addr a:1",
-            "--out dir",
-            "--out - --addr a:1 --keep 1",
-            "--list dir --verify dir",
         ] {
             assert!(parse(line).is_err(), "{line}");
         }
@@ -132,14 +89,6 @@ mod tests {
                 panic!("failed to parse {line}");
             };
             assert_eq!(args.check_conflicts().is_ok(), is_valid, "{line}");
-        }
-    }
-
-    #[test]
-    fn help_hides_legacy_flags() {
-        let help = TestCommand::command().render_long_help().to_string();
-        for flag in ["--out", "--list", "--prune", "--verify", "--addr", "--keep"] {
-            assert!(!help.contains(flag), "{flag} in:\n{help}");
         }
     }
 }

@@ -43,7 +43,7 @@ pub struct ExportArgs {
     #[arg(long, value_name = "DIR")]
     pub out: PathBuf,
     /// Exclude these transactions from the export.
-    #[arg(long, alias = "without", value_name = "GTID_SET", default_value = "")]
+    #[arg(long, value_name = "GTID_SET", default_value = "")]
     pub(crate) exclude_gtids: String,
     #[command(flatten)]
     pub(crate) output: OutputArgs,

@@ -13,8 +13,6 @@ use crate::row_image::{RowEventHeader, TableMap};
 
 /// Maximum decompressed size of a compressed transaction, which is held in memory.
 const DECOMPRESSED_BYTES_MAX: u64 = 16 << 20;
-/// The `sql_mode` bits of `STRICT_TRANS_TABLES` and `STRICT_ALL_TABLES`.
-const STRICT_MODE_BITS: u64 = 1 << 21 | 1 << 22;
 
 /// The effects of a transaction that determine the server's response to its statement.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -24,9 +22,6 @@ pub struct TransactionChangeSummary {
     /// Whether the transaction is a standalone statement without row events, such as DDL or an
     /// account statement.
     pub is_ddl: bool,
-    /// Whether strict SQL mode was on, in which a value that does not fit its column is an error
-    /// instead of a warning. Only standalone proxies of release 0.4.0 read it.
-    pub is_strict: bool,
     /// The tables that the statement could write to, including those without changed rows.
     pub tables: Vec<TableAffectedRows>,
 }
@@ -151,9 +146,6 @@ impl ChangeSummaryParser {
         }
         self.has_begun = true;
         self.effects.schema = query.schema.to_vec();
-        self.effects.is_strict = query
-            .sql_mode
-            .is_some_and(|mode| mode & STRICT_MODE_BITS != 0);
         self.effects.is_ddl = query.text != b"BEGIN";
         self.is_complete = self.effects.is_ddl;
         Ok(())

@@ -18,7 +18,6 @@ pub struct ApplicationPortsConfig<N = IpNetwork> {
     pub key: Option<PathBuf>,
     /// Whether to migrate client sessions to the new primary after a failover or switchover. Takes
     /// effect only with `cert`.
-    #[serde(alias = "keep_sessions")]
     pub migrate_sessions: bool,
     /// Whether the statements of a transaction that was lost with its server are refused until the
     /// client ends that transaction.
@@ -65,10 +64,10 @@ pub enum AlterTablePolicy {
     #[default]
     Plain,
     /// Run the statement as an online schema change, and reject it if that is not possible.
-    #[serde(alias = "steps")]
     Online,
     /// Run the statement as an online schema change, and pass it to mysqld unchanged if that is not
     /// possible.
+    // `quorate init` of release f3db468a wrote this name.
     #[serde(alias = "steps_or_plain")]
     OnlineOrPlain,
 }

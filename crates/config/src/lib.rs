@@ -9,7 +9,6 @@ mod applications;
 mod check;
 mod flow_control;
 mod hooks;
-mod log_filter;
 mod problem;
 mod read;
 mod recorded_peers;
@@ -142,7 +141,6 @@ impl<A> ListenConfig<A> {
 pub struct MysqldConfig {
     /// Path of the mysqld binary. Default: the first one found in `QUORATE_MYSQLD`, `PATH` or the
     /// cache directory.
-    #[serde(alias = "program")]
     pub binary: Option<PathBuf>,
     /// The file in which mysqld keeps the master keys for encrypted tables. Default: no keyring.
     pub keyring: Option<PathBuf>,
@@ -161,10 +159,6 @@ pub struct MysqldConfig {
     /// Number of parallel applier threads while the server is a replica. Default:
     /// [`quorate_mysqld::default_parallel_workers`].
     pub replica_parallel_workers: Option<u32>,
-    /// Accepted for compatibility and ignored: every server writes the transactions that it
-    /// replicates to its binlog.
-    #[serde(default)]
-    pub log_replica_updates: bool,
     /// Whether scheduled events, which a replica keeps disabled, are enabled on each new primary.
     /// Default: true.
     #[serde(default = "default_enable_events")]
@@ -385,7 +379,6 @@ pub struct RepairConfig {
     pub errant: ErrantPolicy,
     /// How many days to keep copies of the transactions that a repair discarded from the binlog.
     /// Default: 30.
-    #[serde(alias = "keep_cuts_days")]
     #[serde(deserialize_with = "crate::units::days")]
     pub keep_discarded_days: u32,
 }
@@ -475,7 +468,7 @@ pub struct LogConfig {
 
 impl LogConfig {
     pub fn parsed_filter(&self) -> Result<EnvFilter, ParseError> {
-        log_filter::parse(&self.filter)
+        EnvFilter::builder().parse(&self.filter)
     }
 }
 

@@ -40,7 +40,7 @@ fn resolves_relative_paths_against_config_dir() {
     let dir = home.path().canonicalize().unwrap();
     let text = VALID_CONFIG.replace(
         "port = 7015\n",
-        "port = 7015\nsocket = \"s/mysql.sock\"\nprogram = \"bin/mysqld\"\n\
+        "port = 7015\nsocket = \"s/mysql.sock\"\nbinary = \"bin/mysqld\"\n\
          start = [\"./start\", \"./now\"]\nstop = [\"systemctl\"]\n",
     );
     let text = text + "[tls]\nca = \"ca\"\ncert = \"cert\"\nkey = \"key\"\n[log]\nfile = \"log\"\n";

@@ -289,6 +289,11 @@ impl Consensus {
         self.inner.network.peers.is_rejected(node)
     }
 
+    /// Rejects all Raft messages of `node` with this reason, or accepts them again if there is none.
+    pub fn set_peer_refusal(&self, node: NodeId, reason: Option<String>) {
+        self.inner.network.peers.set_refusal(node, reason);
+    }
+
     /// Subscribes to fatal errors. Once the channel holds an error, the process must stop.
     #[must_use]
     pub fn fatal(&self) -> watch::Receiver<Option<FatalRaftError>> {

@@ -3,7 +3,6 @@
 use std::error::Error;
 use std::sync::Arc;
 
-use quorate_consensus::apply::{FOREIGN_KEY_CUTOVER_LEVEL, HIDDEN_COPY_LEVEL};
 use quorate_mysqld::{AdminSession, AdminSessionError};
 use quorate_proxy::{OnlineSchemaChanges, RoleWatch};
 use quorate_schema_change::{
@@ -18,7 +17,6 @@ use tonic::transport::Channel;
 
 use crate::core::context::NodeContext;
 use crate::core::hooks::BeforeWrites;
-use crate::core::leadership::require_apply_level;
 use crate::core::log::RaftLogTransactionReader;
 use crate::core::server::ServerHandle;
 use crate::core::shared_state::set_if_changed;
@@ -114,15 +112,6 @@ impl SchemaChangeHost for NodeHost {
         // This cannot fail, because `self` keeps the sender alive.
         let mut writes = self.server.watch_write_state();
         let _ = writes.wait_for(|state| !state.has_other_writer()).await;
-    }
-
-    fn member_without_foreign_key_cutover(&self) -> Option<NodeId> {
-        let supported = require_apply_level(&self.context.members(), FOREIGN_KEY_CUTOVER_LEVEL);
-        supported.err().map(|outdated| outdated.node)
-    }
-
-    fn can_hide_copy(&self) -> bool {
-        require_apply_level(&self.context.members(), HIDDEN_COPY_LEVEL).is_ok()
     }
 
     fn publish_progress(&self, change: Option<SchemaChangeProgress>) {

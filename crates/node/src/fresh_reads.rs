@@ -26,7 +26,7 @@ use quorate_wire::v1::{
 };
 use tokio::sync::Mutex;
 use tokio::time::timeout;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
 use crate::core::context::NodeContext;
 use crate::core::server::ManagedServer;
@@ -218,8 +218,6 @@ async fn ask_for_locked_server(
     };
     match timeout(WAIT_TIMEOUT, peer.locked_server(request)).await {
         Ok(Ok(reply)) => Ok(reply.into_inner().node.map(NodeId)),
-        // Older versions do not know who holds locks.
-        Ok(Err(status)) if status.code() == Code::Unimplemented => Ok(None),
         Ok(Err(status)) => Err(peer_error(node, &status)),
         Err(_) => Err(peer_error(node, &Status::deadline_exceeded("timed out"))),
     }

@@ -7,12 +7,9 @@
 //! is marked (`findings`, `verdict`), and cloned from the primary (`repair`).
 //!
 //! All servers read a table at the same position in the log, however busy it is: the replicas pause their feeds at
-//! the position of the primary's snapshot (`position`). With a replica of an older release, the primary locks the table
-//! instead.
+//! the position of the primary's snapshot (`position`).
 //!
 //! # Invariants
-//! - A table lock blocks writes for at most [`WRITE_BLOCK_MAX`], and not after the gate closes. If this
-//!   process hangs, mysqld closes the locking session after a timeout.
 //! - A pause of the feed ends when its requester goes away, and when the epoch ends.
 //! - A mismatch is reported only if the snapshots were certainly taken at the same position in the
 //!   log.
@@ -64,10 +61,8 @@ use crate::core::shared_state::data_marks::MarkKind;
 use crate::rpc::unavailable;
 use crate::tasks::BackgroundTasks;
 
-/// The maximum total time for which writes to a table are blocked, both while the lock is pending
-/// and while it is held. `SET super_read_only=ON` queues behind those writers, and waits for at
-/// least a second (`timing.demote_bound_ms`).
-const WRITE_BLOCK_MAX: Duration = Duration::from_millis(900);
+/// How long a replica waits for its applier in a comparison at different positions.
+const APPLIER_WAIT_MAX: Duration = Duration::from_millis(900);
 /// The timeout for operations that are fast unless something is wrong.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for listing all tables of the server.

@@ -6,11 +6,11 @@
 //! failures the cluster survives.
 
 pub(crate) mod arrival_times;
-pub(crate) mod blocked_features;
 pub(crate) mod cluster;
 pub(crate) mod commit_latency;
 pub(crate) mod followers;
 pub(crate) mod lag;
+mod outdated_nodes;
 pub(crate) mod own;
 pub(crate) mod reports;
 pub(crate) mod safety;

@@ -146,18 +146,6 @@ mod tests {
     }
 
     #[test]
-    fn rejects_dry_run_where_it_has_no_effect() {
-        let parses = |mode| {
-            let line = format!("quorate backup --addr db1:7013 --keep 1 --dry-run {mode} backups");
-            super::Args::try_parse_from(line.split(' ')).is_ok()
-        };
-        assert_eq!(
-            ["--prune", "--out", "--verify"].map(parses),
-            [true, false, false]
-        );
-    }
-
-    #[test]
     fn cli_is_valid_and_every_option_has_help() {
         let mut command = super::Args::command();
         command.build();

@@ -125,7 +125,6 @@ enum FaultKind {
     /// Freeze the node and its mysqld with SIGSTOP, to simulate a hung machine.
     Hang,
     /// Drop all packets between this node and its peers. Requires root and nftables, except in the demo.
-    #[value(alias = "cut")]
     Partition,
 }
 

@@ -86,11 +86,11 @@ pub(crate) struct RecoverArgs {
     pub(crate) yes: bool,
     /// Proceed even if a node is unreachable or still being repaired. Its server is replaced by a
     /// clone too, although it might have been intact.
-    #[arg(long, alias = "do-not-wait", requires = "accept_errant")]
+    #[arg(long, requires = "accept_errant")]
     pub(crate) no_wait: bool,
     /// Confirm --force-new-cluster: the other nodes are lost and will never run again. Without this
     /// flag, the command only shows what would change.
-    #[arg(long, alias = "the-others-are-lost", requires = "force_new_cluster")]
+    #[arg(long, requires = "force_new_cluster")]
     pub(crate) confirm_others_lost: bool,
     #[command(flatten)]
     output: OutputArgs,

@@ -44,12 +44,6 @@ impl CaptureMetrics {
             "Transactions read from the primary's binlog",
             self.transactions.clone(),
         );
-        registry.register(
-            "quorate_captured_early_transactions",
-            "Always 0; kept for dashboards of older versions, which read transactions before the \
-             primary had synced them",
-            Counter::<u64>::default(),
-        );
         registry.register_with_unit(
             "quorate_captured",
             "Bytes of binlog events read from the primary",

@@ -45,12 +45,6 @@ pub trait SchemaChangeHost: Send + Sync {
     /// Waits until [`Self::has_other_writer`] is false. Can be cancelled.
     async fn wait_for_client_writes(&self);
 
-    /// Returns a member whose version could not finish the cutover of a table with foreign keys after a failover.
-    fn member_without_foreign_key_cutover(&self) -> Option<NodeId>;
-
-    /// Returns whether every member can hide a change from the consumers of its feed.
-    fn can_hide_copy(&self) -> bool;
-
     /// Shows the running change, or the one that ended last, in the status.
     fn publish_progress(&self, change: Option<SchemaChangeProgress>);
 

@@ -232,7 +232,7 @@ async fn refuse_until_connected(cluster: &RemoteCluster, ports: &mut [Listener])
         }
         while let Some(client) = clients.next().await {
             let text = format!(
-                "Quorate: {}. Check that the nodes run, are newer than 0.3.0, and have listen.proxies at these addresses",
+                "Quorate: {}. Check that the nodes run, and have listen.proxies at these addresses",
                 cluster.problem().unwrap_or_default()
             );
             if let Ok(client) = client {

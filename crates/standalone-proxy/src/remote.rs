@@ -150,7 +150,6 @@ impl CommitOutcomes for RemoteServices {
             Some(TransactionChangeSummary {
                 schema: reply.schema.into(),
                 is_ddl: reply.is_ddl,
-                is_strict: reply.is_strict,
                 tables: reply.tables.into_iter().map(decode_table).collect(),
             })
         }

@@ -63,7 +63,7 @@ impl RemoteSchemaChanges {
                 replies.trailers().await.map(|_| reply)
             });
             match call.await {
-                // During an upgrade or a rotation of the internal passwords, another node may accept the ticket.
+                // If this one has online schema changes turned off, or other internal passwords, another node may accept the ticket.
                 Err(status)
                     if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) => {}
                 reply => return OnlineAlterStepResult::from_proxy_reply(reply.ok()??),

@@ -10,12 +10,13 @@ use hyper_util::rt::TokioIo;
 use quorate_net::Endpoint;
 use quorate_proxy::{ProxyPortService, StoredPrograms};
 use quorate_types::NodeId;
-use quorate_wire::v1::{ProxyHoldReply, ProxyUpdate, ProxyView};
+use quorate_types::release::unsupported_peer_reason;
+use quorate_wire::v1::{LastExitRequest, ProxyHoldReply, ProxyUpdate, ProxyView};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::WatchStream;
-use tonic::Streaming;
+use tonic::{Code, Streaming};
 
 use crate::cluster::RemoteCluster;
 use crate::link::{NodeClient, NodeLink};
@@ -39,6 +40,8 @@ pub(crate) enum WatchError {
     Closed,
     #[error("the node cannot reach a majority")]
     NoLeader,
+    #[error("the node {}", unsupported_peer_reason())]
+    TooOld,
     #[error("node {0} responds at its address")]
     OtherNode(u64),
     #[error("the node belongs to another cluster, so restart the proxy after a recovery")]
@@ -170,6 +173,11 @@ async fn open(
         .boxed()
         .await?;
     let mut client = NodeClient::new(channel).max_decoding_message_size(usize::MAX);
+    // No message has the node's version, but this method came with the oldest supported release.
+    let probe = client.last_exit(LastExitRequest {}).await;
+    if probe.is_err_and(|status| status.code() == Code::Unimplemented) {
+        return Err(WatchError::TooOld);
+    }
     let updates = client
         .watch(WatchStream::from_changes(replies))
         .await?

@@ -407,8 +407,6 @@ pub struct SchemaChangeProgress {
 }
 
 impl NodeView {
-    /// The version that is shown for a node whose binary is too old to report its version.
-    pub const OLDEST_PROGRAM: &str = "0.1.0 or older";
     /// The status message of a node that has just started. The `demo` command compares messages
     /// with it.
     pub const STARTING: &str = "starting";

@@ -23,6 +23,7 @@ mod hidden_values;
 mod ids;
 mod outcome;
 mod position;
+pub mod release;
 mod rule;
 mod schema_change;
 mod secret;

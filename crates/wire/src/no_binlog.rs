@@ -26,23 +26,12 @@ impl BinlogUnavailableReason {
         }
     }
 
-    /// Returns the status code and the message fragment that released versions send and search for
-    /// instead of the metadata key. These fragments must never change.
-    fn legacy_encoding(self) -> (Code, &'static str) {
-        match self {
-            Self::Purged => (Code::FailedPrecondition, "no longer has"),
-            Self::Witness => (Code::Unavailable, "it has no feed"),
-        }
-    }
-
-    /// Builds the gRPC status for this reason with the human-readable message `text`. The fragment
-    /// that older versions search for is appended if `text` does not contain it.
+    /// Builds the gRPC status for this reason with the human-readable message `text`.
     #[must_use]
     pub fn to_status(self, text: &str) -> Status {
-        let (code, fragment) = self.legacy_encoding();
-        let text = match text.contains(fragment) {
-            true => text.to_owned(),
-            false => format!("{text} ({fragment})"),
+        let code = match self {
+            Self::Purged => Code::FailedPrecondition,
+            Self::Witness => Code::Unavailable,
         };
         let mut status = Status::new(code, text);
         let name = MetadataValue::from_static(self.name());
@@ -53,14 +42,8 @@ impl BinlogUnavailableReason {
     /// Extracts the reason from a gRPC status, or returns `None` for any other error.
     #[must_use]
     pub fn from_status(status: &Status) -> Option<Self> {
-        let metadata_value = status.metadata().get(REASON_METADATA_KEY);
-        Self::ALL.into_iter().find(|reason| match metadata_value {
-            Some(name) => name == reason.name(),
-            None => {
-                let (code, fragment) = reason.legacy_encoding();
-                status.code() == code && status.message().contains(fragment)
-            }
-        })
+        let name = status.metadata().get(REASON_METADATA_KEY)?;
+        Self::ALL.into_iter().find(|reason| name == reason.name())
     }
 }
 
@@ -73,42 +56,8 @@ mod tests {
         for reason in BinlogUnavailableReason::ALL {
             let status = reason.to_status("find another one");
             assert_eq!(BinlogUnavailableReason::from_status(&status), Some(reason));
-            let mut legacy = status.clone();
-            legacy.metadata_mut().remove(REASON_METADATA_KEY);
-            assert_eq!(
-                BinlogUnavailableReason::from_status(&legacy),
-                Some(reason),
-                "older versions must recognize the reason without the metadata key"
-            );
         }
-        let conflicting =
-            BinlogUnavailableReason::Witness.to_status("the cluster no longer has it");
-        assert_eq!(
-            BinlogUnavailableReason::from_status(&conflicting),
-            Some(BinlogUnavailableReason::Witness)
-        );
         let other = Status::failed_precondition("another cluster");
         assert_eq!(BinlogUnavailableReason::from_status(&other), None);
-    }
-
-    #[test]
-    fn interoperates_with_older_versions() {
-        // These are the exact errors that older versions send.
-        let purged = Status::failed_precondition(
-            "The consumer needs transactions that the cluster no longer has: transactions before log index 7 are no \
-             longer in this node's log. Provision it anew from a backup or a clone",
-        );
-        let witness = Status::unavailable("this node is a witness: it has no feed");
-        for (status, reason) in [
-            (purged, BinlogUnavailableReason::Purged),
-            (witness, BinlogUnavailableReason::Witness),
-        ] {
-            assert_eq!(BinlogUnavailableReason::from_status(&status), Some(reason));
-            let rebuilt = reason.to_status(status.message());
-            assert_eq!(
-                (rebuilt.code(), rebuilt.message()),
-                (status.code(), status.message())
-            );
-        }
     }
 }

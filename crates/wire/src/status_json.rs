@@ -94,7 +94,7 @@ pub struct StatusJson {
     pub following: Option<ExternalSourceJson>,
 }
 
-/// A standalone proxy. Of release 0.4.0, only the address is known.
+/// A standalone proxy. Only its address is known before its first report.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProxyJson {
     pub address: String,

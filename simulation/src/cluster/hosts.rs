@@ -92,14 +92,14 @@ fn add_applications(
     setup: &Setup,
     random: &mut Random,
 ) {
-    let (clients, keeps_sessions) = (setup.clients, setup.keeps_sessions);
+    let (clients, migrates_sessions) = (setup.clients, setup.migrates_sessions);
     let (world, random) = (world.clone(), random.fork());
     sim.host(CLIENTS_HOST, move || {
         let (world, mut random) = (world.clone(), random.clone());
         async move {
             for client in 1..=clients {
                 let (world, random) = (world.clone(), random.fork());
-                let kind = match keeps_sessions && client % 2 == 0 {
+                let kind = match migrates_sessions && client % 2 == 0 {
                     true => SimulatedClientKind::Migrating,
                     false => SimulatedClientKind::Plain,
                 };
@@ -107,7 +107,7 @@ fn add_applications(
             }
             for style in TransferStyle::ALL
                 .into_iter()
-                .filter(|_| keeps_sessions && clients > 0)
+                .filter(|_| migrates_sessions && clients > 0)
             {
                 tokio::spawn(run_transfers(world.clone(), style, random.fork()));
             }

@@ -33,9 +33,6 @@ pub struct RareEventCounts {
     pub missing: u64,
 }
 
-// The released name.
-pub use self::RareEventCounts as Rare;
-
 impl Cluster {
     /// Returns the simulated time since the cluster was created.
     #[must_use]

@@ -29,9 +29,6 @@ pub struct SimulatedDiskLoss {
     accepted: Arc<GtidSet>,
 }
 
-// The released name.
-pub use self::SimulatedDiskLoss as Loss;
-
 impl Cluster {
     /// Powers a machine off, and replaces its disks with empty ones.
     pub fn lose_disks(&mut self, node: NodeId) -> SimulatedDiskLoss {

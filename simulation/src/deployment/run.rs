@@ -30,7 +30,6 @@ impl Deployment {
             seed,
             nodes: self.voters,
             clients: 2,
-            keeps_sessions: true,
             ..Setup::default()
         };
         let mut runner = DeploymentRunner {

@@ -171,9 +171,6 @@ pub const DISABLED_RULE_CASES: &[(DisabledRule, Bounds)] = &[
     (DisabledRule::ErrantIsCloned, bounds(2, ERRANT)),
 ];
 
-// The released name.
-pub use self::DISABLED_RULE_CASES as LEFT_OUT;
-
 /// The one rule whose removal causes no violation within these bounds, because it is defense in
 /// depth. A promoted server has every accepted transaction, so it never reuses an accepted GTID.
 pub const REDUNDANT_RULE: (DisabledRule, Bounds) = (
@@ -186,9 +183,6 @@ pub const REDUNDANT_RULE: (DisabledRule, Bounds) = (
         },
     ),
 );
-
-// The released name.
-pub use self::REDUNDANT_RULE as NOT_MISSED;
 
 impl fmt::Display for Bounds {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

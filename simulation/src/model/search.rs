@@ -50,9 +50,6 @@ pub enum ModelCheckerVerdict {
     },
 }
 
-// The released name.
-pub use self::ModelCheckerVerdict as Verdict;
-
 /// A hash set of the visited states, which numbers them in order of discovery.
 struct VisitedStates<S> {
     states: Vec<S>,

@@ -55,9 +55,6 @@ pub struct ServerLatency {
     pub apply_max: Duration,
 }
 
-// The released name.
-pub use self::ServerLatency as Pace;
-
 impl Default for ServerLatency {
     fn default() -> Self {
         Self {
@@ -84,9 +81,6 @@ pub struct TransactionVisibleEvent {
     pub node: NodeId,
     pub gtid: Gtid,
 }
-
-// The released name.
-pub use self::TransactionVisibleEvent as Visible;
 
 /// The mutable state behind a [`Machine`] handle.
 #[derive(Debug)]

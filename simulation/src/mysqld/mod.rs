@@ -23,7 +23,5 @@ pub use engine::{Change, Engine};
 pub(crate) use engine::{IRREVERSIBLE, MISCOMPUTED, UNREPLAYABLE};
 pub use host::SimulatedHost;
 pub use machine::process::Process;
-pub use machine::{
-    BrokenRules, LargeServerTimes, Machine, Pace, ServerLatency, TransactionVisibleEvent, Visible,
-};
+pub use machine::{BrokenRules, LargeServerTimes, Machine, ServerLatency, TransactionVisibleEvent};
 pub(crate) use session_state::{APP_PASSWORD, APP_USER, MIGRATING_USER, password_of};

@@ -213,6 +213,9 @@ async fn select(process: &Arc<Process>, session: u64, sql: &str) -> StatementRes
         // Report two columns, neither of which is `AUTO_INCREMENT`.
         return StatementResponse::row(["2 0 0 ".to_owned()]);
     }
+    if lower.contains("distinct cast(grantee") {
+        return StatementResponse::row(["'app'@'%'".to_owned()]);
+    }
     if lower.contains("from mysql.user where user in") {
         return client_account(sql);
     }

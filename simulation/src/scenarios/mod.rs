@@ -36,9 +36,6 @@ pub struct ScenarioResult {
     pub nodes: Vec<String>,
 }
 
-// The released name.
-pub use self::ScenarioResult as Told;
-
 /// The script of a scenario, which injects faults and checks the cluster's reaction.
 type ScenarioScript = fn(&mut Cluster) -> Result<(), Violation>;
 
@@ -58,7 +55,6 @@ pub struct Scenario {
     budget_bytes: u64,
     drift_max: u32,
     distance: Duration,
-    keeps_sessions: bool,
     tick: Duration,
 }
 
@@ -75,7 +71,6 @@ impl Scenario {
             budget_bytes: 0,
             drift_max: 0,
             distance: Duration::ZERO,
-            keeps_sessions: false,
             tick: Cluster::TICK,
         }
     }
@@ -91,7 +86,7 @@ impl Scenario {
         }
     }
 
-    /// Lengthens leases and election timeouts by a factor. See [`Setup::with_timing_factor`].
+    /// Lengthens leases and election timeouts by a factor. See [`Setup::timing_factor`].
     const fn with_timing_factor(self, timing_factor: u64) -> Self {
         Self {
             timing_factor,
@@ -122,14 +117,6 @@ impl Scenario {
         Self { distance, ..self }
     }
 
-    /// Enables session migration. See [`Setup::keeps_sessions`].
-    const fn with_session_migration(self) -> Self {
-        Self {
-            keeps_sessions: true,
-            ..self
-        }
-    }
-
     /// Lets time advance in larger steps, so that hours can be simulated.
     const fn with_coarse_time(self) -> Self {
         Self {
@@ -148,8 +135,8 @@ impl Scenario {
             budget_bytes: self.budget_bytes,
             drift_max: self.drift_max.max(setup.drift_max),
             distance: self.distance.max(setup.distance),
-            keeps_sessions: self.keeps_sessions || setup.keeps_sessions,
-            ..setup.clone().with_timing_factor(self.timing_factor)
+            timing_factor: self.timing_factor,
+            ..setup.clone()
         };
         run_with_bootstrap(
             Cluster::with_tick(&setup, self.tick),
@@ -167,9 +154,6 @@ pub fn run_scenario(
 ) -> ScenarioResult {
     run_with_bootstrap(Cluster::new(setup), |_| Ok(()), script)
 }
-
-// The released name.
-pub use self::run_scenario as tell;
 
 fn run_with_bootstrap(
     mut cluster: Cluster,
@@ -457,20 +441,17 @@ pub const SCENARIOS: &[Scenario] = &[
         "A37, A38, A50, A51: sessions survive failovers, no transaction commits partly, and clients learn the outcome of \
          every commit",
         sessions::survive_failovers,
-    )
-    .with_session_migration(),
+    ),
     Scenario::new(
         "statement-is-retried-once",
         "a statement that loses its server twice is not sent to a third one",
         sessions::statement_is_retried_once,
-    )
-    .with_session_migration(),
+    ),
     Scenario::new(
         "standalone-proxy-is-partitioned",
         "a proxy that is cut off during a failover still reports the true outcome of every commit",
         sessions::proxy_is_partitioned,
     )
-    .with_session_migration()
     .with_bootstrap(|cluster| { cluster.add_proxy(); Ok(()) }),
     Scenario::new(
         "switchover-under-load",

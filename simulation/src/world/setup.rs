@@ -31,10 +31,7 @@ pub struct Setup {
     pub disk: SyncBehavior,
     /// Multiplier for the default lease duration and election timeouts. A larger value lets events
     /// that usually outlast a lease, such as a restart, fit within one.
-    ///
-    /// The field keeps its released name. Prefer [`Setup::timing_factor`] and
-    /// [`Setup::with_timing_factor`].
-    pub patience: u64,
+    pub timing_factor: u64,
     /// Size in bytes above which the Raft log is purged, once enough servers have executed its
     /// entries. Zero selects the production default, which a short run never reaches.
     pub log_bytes: u64,
@@ -48,23 +45,10 @@ pub struct Setup {
     pub distance: Duration,
     /// Whether the read-write ports migrate sessions when the primary changes. If so, every second
     /// client relies on it.
-    pub keeps_sessions: bool,
+    pub migrates_sessions: bool,
 }
 
 impl Setup {
-    /// Returns the multiplier for the default lease duration and election timeouts.
-    #[must_use]
-    pub const fn timing_factor(&self) -> u64 {
-        self.patience
-    }
-
-    /// Sets the multiplier for the default lease duration and election timeouts.
-    #[must_use]
-    pub const fn with_timing_factor(mut self, factor: u64) -> Self {
-        self.patience = factor;
-        self
-    }
-
     pub(crate) fn retention(&self) -> RetentionConfig {
         let default = RetentionConfig::default();
         let or_default = |bytes: u64, default: u64| if bytes == 0 { default } else { bytes };
@@ -88,7 +72,7 @@ impl Setup {
             entry_bytes_max: *random.pick(&[2 << 10, 4 << 10, 480 << 10]),
             // The lease has a safety margin of 20%, which covers two clocks that each drift by 10%.
             drift_max: *random.pick(&[self.drift_max, 20_000, 100_000]),
-            keeps_sessions: self.keeps_sessions || random.chance(2),
+            migrates_sessions: self.migrates_sessions && !random.chance(4),
             ..self.clone()
         }
     }
@@ -105,12 +89,12 @@ impl Default for Setup {
             clocks_stand_still: false,
             left_out: None,
             disk: SyncBehavior::Honest,
-            patience: 1,
+            timing_factor: 1,
             log_bytes: 0,
             budget_bytes: 0,
             entry_bytes_max: 4 << 10,
             distance: Duration::ZERO,
-            keeps_sessions: false,
+            migrates_sessions: true,
         }
     }
 }

@@ -1,17 +1,4 @@
-//! Checks that the simulation's released API and command line still exist. See `tests/compatibility/README.md`.
-
-#![allow(
-    deprecated,
-    reason = "a released name may live on as a deprecated alias"
-)]
-#![allow(
-    clippy::type_complexity,
-    reason = "signatures are spelled out on purpose"
-)]
-
-mod fields;
-mod functions;
-mod types;
+//! Checks that the simulation's released command line and files still exist. See `tests/compatibility/README.md`.
 
 use std::path::Path;
 use std::process::Command;

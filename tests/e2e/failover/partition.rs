@@ -40,7 +40,9 @@ fn isolated_primary_serves_nothing() {
 }
 
 async fn isolate_primary() -> Result<(), TimingFailure> {
-    let cluster = Cluster::start("cut_off", BINARY, ClusterOptions::with_production_timing()).await;
+    // Session migration would hide the moment at which the gate closes.
+    let options = ClusterOptions::with_production_timing().pass_through();
+    let cluster = Cluster::start("cut_off", BINARY, options).await;
     let primary = cluster.wait_for_primary(TIMEOUT).await;
     let socket = cluster.node(primary).socket();
     let mut gate = create_table(&cluster, primary).await;
@@ -112,6 +114,8 @@ async fn new_session_sees_the_final_outcome_of_lost_sessions() {
         .to_owned();
     let options = ClusterOptions {
         timing,
+        // Session migration would hide the moment at which the gate closes.
+        port_certificate: false,
         ..ClusterOptions::default()
     };
     let cluster = Cluster::start("lease_back", BINARY, options).await;

@@ -20,6 +20,7 @@ async fn reads_see_acknowledged_writes_or_fail() {
     let options = ClusterOptions {
         config: "[read_only]\nfreshness = \"linearizable\"\n".to_owned(),
         entry: EntryPoint::for_test("fresh-reads"),
+        port_certificate: false,
         ..ClusterOptions::default()
     };
     let cluster = Cluster::start("fresh-reads", BINARY, options).await;

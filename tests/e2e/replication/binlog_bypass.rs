@@ -151,12 +151,17 @@ async fn check_short_session(cluster: &Cluster, primary: NodeId) {
             "SET sql_log_bin = 0; {INSERT}; SET sql_log_bin = 1"
         ))
         .await;
-    let refusal = cluster.run_command(primary, &["switchover"]).await;
-    assert!(
-        refusal
-            .expect_err("the replicas are missing a row")
-            .contains("app.t")
-    );
+    let count_rows = async || {
+        let primary = cluster.wait_for_primary(TIMEOUT).await;
+        let mut root = cluster.node(primary).root().await;
+        root.value("SELECT COUNT(*) FROM app.t").await
+    };
+    let seen = count_rows().await.expect("count the rows");
+    // The switchover succeeds only if its target is cloned while it waits.
+    if let Err(refusal) = cluster.run_command(primary, &["switchover"]).await {
+        assert!(refusal.contains("app.t"), "{refusal}");
+    }
+    assert_eq!(count_rows().await, Ok(seen));
 }
 
 /// Two of MySQL's own tools turn `sql_log_bin` off without changing rows.

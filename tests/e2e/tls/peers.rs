@@ -208,12 +208,12 @@ async fn check_gate_members_only(
         "the gate accepted a MySQL client"
     );
     let exchange = async |tls: Option<&ClusterTls>, from: NodeId| -> std::io::Result<Vec<u8>> {
-        // Protocol version 1 and a 29-byte body: cluster ID 0, the sender's node ID, and fields
+        // Protocol version 1 and a 32-byte body: cluster ID 0, the sender's node ID, and fields
         // that are irrelevant here.
-        let mut hello = b"QRGT\x01\x1d\x00".to_vec();
+        let mut hello = b"QRGT\x01\x20\x00".to_vec();
         hello.extend_from_slice(&[0; 8]);
         hello.extend_from_slice(&from.0.to_le_bytes());
-        hello.extend_from_slice(&[0; 13]);
+        hello.extend_from_slice(&[0; 16]);
         let gate = Endpoint::Tcp(format!("127.0.0.1:{}", node.ports.gate));
         let mut io = TokioNet.connect(&gate).await?;
         if let Some(tls) = tls {

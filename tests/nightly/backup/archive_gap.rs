@@ -38,7 +38,7 @@ async fn gap_is_reported_and_failed_backup_leaves_no_files() {
     let out = dir.path().display().to_string();
     let connection_args = cluster.connection_args();
     let connection_args = connection_args.iter().map(String::as_str);
-    let backup: Vec<_> = ["backup", "--out", &out]
+    let backup: Vec<_> = ["backup", "create", &out]
         .into_iter()
         .chain(connection_args)
         .collect();
@@ -72,7 +72,7 @@ async fn gap_is_reported_and_failed_backup_leaves_no_files() {
         run_expecting_failure(&restore).contains(messages::RESTORE_GAP)
     });
     assert!(reported.await, "the restore did not report the archive gap");
-    let list = run_quorate(BINARY, &["backup", "--list", &out]);
+    let list = run_quorate(BINARY, &["backup", "list", &out]);
     assert!(list.contains(messages::ARCHIVE_GAP), "{list}");
     archiver.stop();
     cluster.stop();

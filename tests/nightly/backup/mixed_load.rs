@@ -111,9 +111,8 @@ async fn pitr_matches_checksums() {
 fn start_backup(cluster: &Cluster, store: &Path) -> std::process::Child {
     let mut command = Command::new(BINARY);
     command
-        .arg("backup")
+        .args(["backup", "create"])
         .args(cluster.connection_args())
-        .arg("--out")
         .arg(store);
     let piped = command.stdin(Stdio::null()).stderr(Stdio::piped()).spawn();
     piped.expect("start a backup")
@@ -424,11 +423,11 @@ async fn column_checksums(sql: &mut SqlClient) -> BTreeMap<String, String> {
     checksums
 }
 
-/// Checks that `quorate backup --verify` accepts an intact backup, detects a table checksum that
+/// Checks that `quorate backup verify` accepts an intact backup, detects a table checksum that
 /// differs from the manifest, and removes its temporary files in both cases.
 fn check_backup_verification(store: &Path) {
     let dir = store.display().to_string();
-    let args = ["backup", "--verify", &dir];
+    let args = ["backup", "verify", &dir];
     let message = run_quorate(BINARY, &args);
     assert!(message.contains(messages::BACKUP_VERIFIED), "{message}");
     assert!(!cluster_backup_dir(store).join("trial").exists());

@@ -52,7 +52,7 @@ async fn pruned_backups_restore_from_s3() {
     let connection_args = cluster.connection_args();
     let backup = |extra_args: &[&str]| {
         let connection_args = connection_args.iter().map(String::as_str);
-        let args: Vec<_> = ["backup", "--out", &out]
+        let args: Vec<_> = ["backup", "create", &out]
             .into_iter()
             .chain(connection_args)
             .collect();
@@ -76,7 +76,7 @@ async fn pruned_backups_restore_from_s3() {
     };
     assert_eq!(backups(), 2, "wrong number of backups");
     let archiver = Archiver::start(binary, &cluster, &store);
-    let prune = ["backup", "--prune", &out, "--keep", "1"];
+    let prune = ["backup", "prune", &out, "--keep", "1"];
     let dry_run = run_quorate(binary, &[&prune[..], &["--dry-run"]].concat());
     assert!(
         dry_run.contains(messages::PRUNE_DRY_RUN) && backups() == 2,
@@ -120,7 +120,7 @@ async fn assert_copies_restore(root: &Path, store: &Path, point: &RestorePoint) 
     let snapshot = store.strip_prefix("/").expect("the path is absolute");
     for copy in ["copy".into(), Path::new("snapshot").join(snapshot)] {
         let copy = root.join(copy);
-        let list = run_quorate(BINARY, &["backup", "--list", &copy.display().to_string()]);
+        let list = run_quorate(BINARY, &["backup", "list", &copy.display().to_string()]);
         assert!(list.contains(messages::ARCHIVE_RANGE), "{list}");
         assert_restores(BINARY, &copy, &point.last.to_string(), point).await;
     }

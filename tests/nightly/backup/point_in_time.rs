@@ -40,7 +40,10 @@ async fn restores_to_a_gtid_and_to_a_timestamp() {
     let out = store.path().display().to_string();
     let nodes = cluster.connection_args();
     let nodes = nodes.iter().map(String::as_str);
-    let backup: Vec<_> = ["backup", "--out", &out].into_iter().chain(nodes).collect();
+    let backup: Vec<_> = ["backup", "create", &out]
+        .into_iter()
+        .chain(nodes)
+        .collect();
     println!("{}", run_quorate(binary, &backup));
     assert!(!cluster.node(primary).dir.join("backup").exists());
 
@@ -95,7 +98,7 @@ async fn restores_to_a_gtid_and_to_a_timestamp() {
     archiver.stop();
     cluster.stop();
 
-    println!("{}", run_quorate(binary, &["backup", "--list", &out]));
+    println!("{}", run_quorate(binary, &["backup", "list", &out]));
     let gtid = before.last.to_string();
     assert_restores(binary, store.path(), &gtid, &before).await;
     let time = format!("{} UTC", after.time);

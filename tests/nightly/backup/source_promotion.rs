@@ -28,7 +28,7 @@ async fn backup_restarts_on_another_replica() {
     let address = format!("127.0.0.1:{}", cluster.node(primary).ports.grpc);
     let mut backup = Command::new(BINARY)
         .args([
-            "backup", "--addr", &address, "--out", &store, "--rate", RATE_LIMIT,
+            "backup", "create", &store, "--addr", &address, "--rate", RATE_LIMIT,
         ])
         .stderr(Stdio::piped())
         .spawn()
@@ -62,7 +62,7 @@ async fn backup_restarts_on_another_replica() {
     let status = status.expect("join the task").expect("wait for the backup");
     assert!(status.success(), "{status}");
     let list = cluster
-        .run_command(primary, &["backup", "--list", &store])
+        .run_command(primary, &["backup", "list", &store])
         .await;
     let list = list.expect("list the backups");
     assert!(list.contains("backup-"), "{list}");

@@ -55,11 +55,29 @@ async fn each_kind_of_write_is_found_and_reaches_the_replicas() {
         marks.sort_unstable();
         wait_for_marks(&cluster, replica, &marks).await;
     }
+    let switchover = cluster.run_command(primary, &["switchover"]).await;
+    assert!(
+        switchover
+            .expect_err("the replicas differ")
+            .contains("app.")
+    );
     let keep = ["recover", "--keep-data", &primary.to_string(), "--yes"];
     cluster
         .run_command(primary, &keep)
         .await
         .expect("have the replicas cloned");
+    let wait = cluster
+        .run_command(primary, &["status", "--wait", "10m"])
+        .await;
+    wait.expect("wait for the clones");
+    let history = cluster.run_command(primary, &["history"]).await;
+    assert_eq!(
+        history
+            .expect("read the history")
+            .matches("is being cloned, because")
+            .count(),
+        2
+    );
     assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
     let rows = root
         .rows("SELECT (SELECT COUNT(*) FROM child), (SELECT COUNT(*) FROM by_event)")

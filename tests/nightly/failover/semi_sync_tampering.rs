@@ -46,7 +46,12 @@ const EXPECTED_WARNINGS: &[&str] = &[
 /// Covers threat R25: another client sends ACKs or disables semi-sync.
 #[tokio::test(flavor = "multi_thread")]
 async fn primary_is_fenced_without_losing_a_commit() {
-    let cluster = Cluster::start("gate-by-hand", BINARY, ClusterOptions::default()).await;
+    let cluster = Cluster::start(
+        "gate-by-hand",
+        BINARY,
+        ClusterOptions::default().pass_through(),
+    )
+    .await;
     let first = cluster.wait_for_primary(TIMEOUT).await;
     run_as_root(&cluster, first, RowWriter::CREATE_TABLE).await;
     run_as_root(&cluster, first, CREATE_BYPASS_TABLE).await;

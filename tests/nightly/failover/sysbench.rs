@@ -43,7 +43,8 @@ fn load_alone_causes_no_election() {
 async fn check_leader_is_stable() -> Result<(), TimingFailure> {
     let seconds = std::env::var(SECONDS_ENV_VAR).map_or(Ok(20), |text| text.parse());
     let duration = Duration::from_secs(seconds.expect("parse the duration of the load"));
-    let options = ClusterOptions::with_production_timing();
+    // Session migration would hide a lease that expires.
+    let options = ClusterOptions::with_production_timing().pass_through();
     let cluster = Cluster::start("sysbench_no_fault", BINARY, options).await;
     let primary = cluster.wait_for_primary(Duration::from_secs(5)).await;
     let entry_node = cluster.others(primary)[0];

@@ -156,7 +156,7 @@ fn backup_command(binary: &str, cluster: &Cluster, out: &str) -> Command {
     let addresses = addresses.map(|node| format!("127.0.0.1:{}", node.ports.grpc));
     let addresses: Vec<String> = addresses.collect();
     let mut command = Command::new(binary);
-    command.args(["backup", "--addr", &addresses.join(","), "--out", out]);
+    command.args(["backup", "create", out, "--addr", &addresses.join(",")]);
     command
 }
 

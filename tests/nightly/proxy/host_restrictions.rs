@@ -95,6 +95,7 @@ async fn prepare(name: &str, nodes: u64, config: String) -> Cluster {
     let options = ClusterOptions {
         nodes,
         config,
+        port_certificate: false,
         ..ClusterOptions::default()
     };
     Box::pin(Cluster::prepare(name, BINARY, options)).await

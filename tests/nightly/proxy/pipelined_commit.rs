@@ -17,7 +17,12 @@ const SLEEPING: &str =
 
 #[tokio::test(flavor = "multi_thread")]
 async fn interrupted_transaction_commits_nothing() {
-    let cluster = Cluster::start("pipelined-commit", BINARY, ClusterOptions::default()).await;
+    let cluster = Cluster::start(
+        "pipelined-commit",
+        BINARY,
+        ClusterOptions::default().pass_through(),
+    )
+    .await;
     let primary = cluster.wait_for_primary(TIMEOUT).await;
     let create = "CREATE TABLE t (id SERIAL PRIMARY KEY, v INT)";
     cluster.connect(primary).await.run_all(&[create]).await;

@@ -88,6 +88,7 @@ async fn refuses_writes_even_when_the_primary_serves_it() {
     let options = ClusterOptions {
         mysqld_extra: vec!["--local-infile=ON".to_owned()],
         entry: EntryPoint::for_test("read-only-port"),
+        port_certificate: false,
         ..ClusterOptions::default()
     };
     let cluster = Cluster::start("read-only-port", BINARY, options).await;
@@ -140,6 +141,7 @@ async fn no_statement_text_writes_and_reads_match_a_direct_connection() {
     let options = ClusterOptions {
         mysqld_extra: vec!["--local-infile=ON".to_owned()],
         entry: EntryPoint::for_test("read-only-texts"),
+        port_certificate: false,
         ..ClusterOptions::default()
     };
     let cluster = Cluster::start("read-only-texts", BINARY, options).await;

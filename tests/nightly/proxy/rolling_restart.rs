@@ -202,7 +202,7 @@ async fn with_a_multi_host_client() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_session_migration() {
-    let options = ClusterOptions::default();
+    let options = ClusterOptions::default().pass_through();
     let mut cluster = Cluster::start("restart-pass-through", BINARY, options).await;
     create_table(&cluster).await;
     let mut load = Load::default();

@@ -6,9 +6,7 @@ use futures_util::stream;
 use hyper_util::rt::TokioIo;
 use quorate_mysql_wire::{ConnectOptions, Connection};
 use quorate_net::{BoxIo, ClusterTls, Endpoint, Net, TokioNet, node_server_name};
-use quorate_tests::{
-    Cluster, ClusterOptions, Release, Signal, SqlClient, eventually, released_binary,
-};
+use quorate_tests::{Cluster, ClusterOptions, Signal, eventually};
 use quorate_types::{NodeId, Secret};
 use quorate_wire::v1::admin_client::AdminClient;
 use quorate_wire::v1::proxies_client::ProxiesClient;
@@ -256,31 +254,5 @@ async fn cluster_never_trusts_the_proxy_ca() {
         cluster.node_mut(NODE).wait_for_exit(TIMEOUT).await,
         Some(false)
     );
-    cluster.stop();
-}
-
-#[tokio::test]
-async fn released_node_refuses_the_key_until_it_is_upgraded() {
-    let old = released_binary(Release::V0_3_0).await;
-    let mut cluster = Cluster::prepare("proxy-old-node", BINARY, options()).await;
-    let (holder, proxy) = (KeyHolder::new(&cluster), cluster.spawn_proxy(&[NODE]).await);
-    let file = cluster.node(NODE).config();
-    let config = std::fs::read_to_string(&file).unwrap();
-    std::fs::write(&file, config.replace("\nprox", "\n# prox")).unwrap();
-    cluster.node_mut(NODE).replace_binary(old.as_ref());
-    cluster.start_all().await;
-    cluster.create_app_account().await;
-    holder.assert_cluster_ports_refuse(&cluster).await;
-    let error = SqlClient::connect(proxy.read_write)
-        .await
-        .err()
-        .unwrap()
-        .to_string();
-    assert!(error.contains("listen.proxies"), "{error}");
-
-    std::fs::write(&file, config).unwrap();
-    cluster.restart_with(NODE, BINARY).await;
-    proxy.wait_until_ready().await;
-    proxy.connect().await.run_all(&["DO 1"]).await;
     cluster.stop();
 }

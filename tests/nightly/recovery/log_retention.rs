@@ -241,7 +241,13 @@ async fn purge_past(cluster: &Cluster, nodes: &[NodeId], sql: &mut SqlClient, pa
         let result = insert_rows(sql, id, 20).await;
         reconnect_if_lost(&result, sql, cluster.node(nodes[0])).await;
         match result {
-            Ok(()) | Err(SqlError::Server { code: 1290, .. } | SqlError::Unknown(_)) => id += 20,
+            Ok(())
+            | Err(
+                SqlError::Server {
+                    code: 1213 | 1290, ..
+                }
+                | SqlError::Unknown(_),
+            ) => id += 20,
             Err(error) => panic!("a write failed with an unexpected error: {error}"),
         }
         let mut firsts = Vec::new();

@@ -30,7 +30,6 @@ async fn primary_slows_down_for_slow_replicas() {
             "[flow_control]\nmax_behind_transactions = {MAX_BEHIND}\ndelay_max_ms = {DELAY_MAX_MS}\n"
         ),
         // `slow_down` works only on replicas that write the applied transactions to their binlog.
-        mysqld_config: "log_replica_updates = true\n".to_owned(),
         ..ClusterOptions::default()
     };
     let cluster = Cluster::start("flow-control", BINARY, options).await;

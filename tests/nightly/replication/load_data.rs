@@ -52,7 +52,10 @@ async fn large_file_is_one_transaction_in_bounded_memory() {
         attempts += 1;
         println!("LOAD DATA failed after {:?}: {error}", started.elapsed());
         assert!(
-            matches!(error, SqlError::Unknown(_)) && attempts < MAX_ATTEMPTS,
+            matches!(
+                error,
+                SqlError::Unknown(_) | SqlError::Server { code: 1213, .. }
+            ) && attempts < MAX_ATTEMPTS,
             "{error}"
         );
         let timeout = Duration::from_secs(60 + mib);

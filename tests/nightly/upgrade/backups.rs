@@ -4,15 +4,14 @@
 //! All nodes are upgraded at once, so that no node of the release is left to repair one that cannot read its files.
 
 use std::collections::BTreeSet;
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use quorate_tests::{
-    Archiver, Cluster, ClusterOptions, Release, RestorePoint, RowWriter, assert_restores,
-    assert_rows_survived, assert_servers_equal, cluster_backup_dir, copy_dir, fingerprint,
-    released_binary, run_quorate,
+    Archiver, Cluster, Release, RestorePoint, RowWriter, assert_restores, assert_rows_survived,
+    cluster_backup_dir, copy_dir, released_binary, run_quorate,
 };
 
+use super::all_stopped::upgrade_all_nodes_and_compare_data;
 use super::{TIMEOUT, assert_only_expected_warnings, wait_for_commits};
 use crate::BINARY;
 
@@ -42,7 +41,7 @@ async fn from_874ebe05() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn from_376e20f0() {
+async fn from_11c505ce() {
     restore_across_upgrade(Release::V0_5_0).await;
 }
 
@@ -52,7 +51,7 @@ async fn restore_across_upgrade(release: Release) {
     let (continued, untouched) = (temp.path().join("continued"), temp.path().join("untouched"));
     std::fs::create_dir(&continued).expect("failed to create the backup directory");
     let name = format!("upgrade-backups-{}", release.commit);
-    let mut cluster = Cluster::start(&name, &released, ClusterOptions::default()).await;
+    let mut cluster = Cluster::start(&name, &released, release.cluster_options()).await;
     let primary = cluster.wait_for_primary(TIMEOUT).await;
     let mut sql = cluster.node(primary).root().await;
     sql.run_all(&[RowWriter::CREATE_TABLE, RestorePoint::EVENT])
@@ -123,6 +122,7 @@ async fn create_parts_table(release: Release, cluster: &Cluster) {
 fn take_backup(binary: &str, cluster: &Cluster, backup_dir: &Path) {
     let out = backup_dir.display().to_string();
     let connection = cluster.connection_args();
+    // Every release understands this form.
     let mut args = vec!["backup", "--out", &out];
     args.extend(connection.iter().map(String::as_str));
     run_quorate(binary, &args);
@@ -148,42 +148,7 @@ async fn wait_until_archived(cluster: &Cluster, backup_dir: &Path) {
     quorate_tests::wait_until_archived(backup_dir, &executed, TIMEOUT).await;
 }
 
-async fn upgrade_all_nodes_and_compare_data(cluster: &mut Cluster) {
-    let sockets = cluster.sockets();
-    assert_servers_equal(&sockets, TIMEOUT).await;
-    let (executed, checksums) = fingerprint(&sockets[0])
-        .await
-        .expect("failed to checksum the tables");
-    let inodes = tablespace_inodes(cluster);
-
-    cluster.shut_down_nodes().await;
-    for node in cluster.nodes.values_mut() {
-        node.replace_binary(Path::new(BINARY));
-        node.start(false);
-    }
-    cluster.wait_until_healthy(TIMEOUT).await;
-
-    for socket in &sockets {
-        let upgraded = fingerprint(socket)
-            .await
-            .expect("failed to checksum the tables");
-        assert!(upgraded.0.contains_set(&executed), "{}", socket.display());
-        assert_eq!(upgraded.1, checksums, "{}", socket.display());
-    }
-    assert_eq!(tablespace_inodes(cluster), inodes, "a server was cloned");
-}
-
-/// Returns the inode number of `mysql.ibd` on each node. A clone replaces the data directory, and
-/// so changes it.
-fn tablespace_inodes(cluster: &Cluster) -> Vec<u64> {
-    let nodes = cluster.nodes.values();
-    let files = nodes.map(|node| node.dir.join("mysql/mysql.ibd").metadata());
-    files
-        .map(|file| file.expect("failed to stat mysql.ibd").ino())
-        .collect()
-}
-
-/// Checks that `backup --list` has a table row for the only backup in `backup_dir`.
+/// Checks that `backup list` has a table row for the only backup in `backup_dir`.
 fn assert_backup_is_listed(backup_dir: &Path) {
     let entries = cluster_backup_dir(backup_dir).read_dir();
     let backups: Vec<_> = entries
@@ -194,7 +159,7 @@ fn assert_backup_is_listed(backup_dir: &Path) {
         .collect();
     assert_eq!(backups.len(), 1, "{backups:?}");
     let dir = backup_dir.display().to_string();
-    let list = run_quorate(BINARY, &["backup", "--list", &dir]);
+    let list = run_quorate(BINARY, &["backup", "list", &dir]);
     println!("{list}");
     // A warning about an unreadable backup has the full path instead of the bare name.
     assert!(list.split_whitespace().any(|cell| cell == backups[0]));

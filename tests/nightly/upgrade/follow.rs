@@ -1,16 +1,16 @@
-//! A cluster that a release set up with `quorate follow` keeps replicating from its source during a rolling upgrade.
+//! A cluster that a release set up with `quorate follow` keeps replicating from its source across an upgrade.
 //! The current version then switches the writes to the cluster without losing a row.
 
 use std::collections::BTreeSet;
 
 use quorate_tests::{
-    CREATE_ADMIN_SQL, Cluster, ClusterOptions, Release, RowWriter, SqlClient, SqlError,
-    StandaloneServer, assert_rows_survived, assert_servers_equal, eventually, released_binary,
-    run_follow, write_follow_config,
+    CREATE_ADMIN_SQL, Cluster, Release, RowWriter, SqlClient, SqlError, StandaloneServer,
+    assert_rows_survived, assert_servers_equal, eventually, released_binary, run_follow,
+    write_follow_config,
 };
 use quorate_types::NodeId;
 
-use super::{TIMEOUT, wait_for_commits};
+use super::{TIMEOUT, upgrade, wait_for_commits};
 use crate::BINARY;
 
 const ER_OPTION_PREVENTS_STATEMENT: u16 = 1290;
@@ -41,10 +41,15 @@ async fn from_874ebe05() {
     follow_across_upgrade(Release::V0_4_0).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn from_11c505ce() {
+    follow_across_upgrade(Release::V0_5_0).await;
+}
+
 async fn follow_across_upgrade(release: Release) {
     let released = released_binary(release).await;
     let name = format!("upgrade-follow-{}", release.commit);
-    let mut cluster = Cluster::prepare(&name, &released, ClusterOptions::default()).await;
+    let mut cluster = Cluster::prepare(&name, &released, release.cluster_options()).await;
     let dir = cluster.dir.clone();
     let source = StandaloneServer::create(&dir.join("source"), 5).await;
     for statement in CREATE_ADMIN_SQL.iter().chain(SOURCE_SCHEMA) {
@@ -64,11 +69,10 @@ async fn follow_across_upgrade(release: Release) {
     cluster.start_all().await;
     assert_follows(&cluster, &source, &writer).await;
 
-    for id in cluster.upgrade_order().await {
-        println!("upgrading node {id}");
-        cluster.restart_with(id, BINARY).await;
-        assert_follows(&cluster, &source, &writer).await;
-    }
+    upgrade(&mut cluster, release, async |cluster| {
+        assert_follows(cluster, &source, &writer).await
+    })
+    .await;
 
     // The length of the pause is not under test here.
     let switch = "switch --source source.toml --follower cluster.toml --pause 60s";

@@ -1,6 +1,6 @@
-//! A cluster of a released version is upgraded node by node under load, downgraded, and upgraded again. Each version
+//! A cluster of the oldest supported release is upgraded node by node under load, downgraded, and upgraded again. Each version
 //! opens the other's directories, and a mixed cluster survives the loss of a primary of either version. The status
-//! names the nodes that block new features. Commands of each version work with nodes of both.
+//! names the nodes with the older version. Commands of each version work with nodes of both.
 
 use std::collections::BTreeSet;
 
@@ -9,6 +9,7 @@ use quorate_tests::{
     assert_servers_equal, eventually, released_binary, run_quorate,
 };
 use quorate_types::NodeId;
+use quorate_types::release::{VERSION, is_older};
 
 use super::{TIMEOUT, assert_only_expected_warnings, wait_for_commits};
 use crate::BINARY;
@@ -16,41 +17,8 @@ use crate::BINARY;
 const CLIENTS: u64 = 3;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn from_dcb3c58() {
-    upgrade_downgrade_and_upgrade(Release::DCB3C58).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn from_fb90f36() {
-    upgrade_downgrade_and_upgrade(Release::FB90F36).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn from_f3db468a() {
-    upgrade_downgrade_and_upgrade(Release::F3DB468A).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn from_fb3f357d() {
-    upgrade_downgrade_and_upgrade(Release::FB3F357D).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn from_45675700() {
-    upgrade_downgrade_and_upgrade(Release::V0_3_0).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn from_874ebe05() {
-    upgrade_downgrade_and_upgrade(Release::V0_4_0).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn from_376e20f0() {
-    upgrade_downgrade_and_upgrade(Release::V0_5_0).await;
-}
-
-async fn upgrade_downgrade_and_upgrade(release: Release) {
+async fn from_0_5_0_and_back() {
+    let release = Release::V0_5_0;
     let released = released_binary(release).await;
     let options = ClusterOptions {
         certs: true,
@@ -146,8 +114,8 @@ impl RollingUpgrade<'_> {
         }
     }
 
-    /// Asserts that an upgraded node reports each node's version and whether it blocks new
-    /// features, even for a `dead` node.
+    /// Asserts that an upgraded node reports each node's version and whether it is
+    /// outdated, even for a `dead` node.
     async fn assert_versions_reported(&self, dead: Option<NodeId>) {
         let Some(reporter) = self.upgraded.iter().find(|id| Some(**id) != dead) else {
             return;
@@ -172,15 +140,12 @@ impl RollingUpgrade<'_> {
     }
 
     fn is_version_reported(&self, status: &ClusterStatus, id: NodeId) -> bool {
-        let mut blockers = status["held_up"].as_array().into_iter().flatten();
-        let blocks_features = blockers.any(|node| node["id"] == id.0);
+        let mut outdated = status["held_up"].as_array().into_iter().flatten();
+        let is_outdated = outdated.any(|node| node["id"] == id.0);
         let version = status.node(id)["version"].as_str().unwrap_or_default();
         if self.upgraded.contains(&id) {
-            return !blocks_features && version == env!("CARGO_PKG_VERSION");
+            return !is_outdated && version == VERSION;
         }
-        let has_all_features =
-            [Release::V0_3_0, Release::V0_4_0, Release::V0_5_0].contains(&self.release);
-        // 0.1.0 does not report its version, so the status adds a remark to the number.
-        version.starts_with(self.release.version) && blocks_features != has_all_features
+        version == self.release.version && is_outdated == is_older(version, VERSION)
     }
 }

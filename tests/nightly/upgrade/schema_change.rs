@@ -1,16 +1,16 @@
-//! A release starts an online schema change, which is paused during a rolling upgrade. The current version finishes
+//! A release starts an online schema change, which is paused during an upgrade. The current version finishes
 //! the same change, with all rows that were inserted, updated or deleted in the meantime.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Stdio;
 
 use quorate_tests::{
-    Cluster, ClusterOptions, Release, RowWriter, SqlClient, assert_rows_survived,
-    assert_servers_equal, eventually, released_binary, run_quorate,
+    Cluster, Release, RowWriter, SqlClient, assert_rows_survived, assert_servers_equal, eventually,
+    released_binary, run_quorate,
 };
 use serde_json::Value;
 
-use super::{TIMEOUT, assert_only_expected_warnings, wait_for_commits};
+use super::{TIMEOUT, assert_only_expected_warnings, upgrade, wait_for_commits};
 use crate::BINARY;
 
 const CHANGE: &str = "MODIFY note CHAR(80), ADD INDEX by_note (note)";
@@ -40,25 +40,31 @@ async fn from_874ebe05() {
     alter_across_upgrade(Release::V0_4_0).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn from_11c505ce() {
+    alter_across_upgrade(Release::V0_5_0).await;
+}
+
 async fn alter_across_upgrade(release: Release) {
     let released = released_binary(release).await;
     let name = format!("upgrade-alter-{}", release.commit);
-    let mut cluster = Cluster::start(&name, &released, ClusterOptions::default()).await;
+    let mut cluster = Cluster::start(&name, &released, release.cluster_options()).await;
     let mut expected = ExpectedRows::insert(&cluster).await;
     let writer = RowWriter::start_throttled(cluster.read_write_ports(), 2);
     let paused = start_and_pause(&cluster, &released).await;
     println!("the release paused the change: {paused}");
 
-    for id in cluster.upgrade_order().await {
-        expected.update_and_delete(&cluster).await;
-        cluster.restart_with(id, BINARY).await;
-        let change = wait_for_change(&cluster, |_| true).await;
+    expected.update_and_delete(&cluster).await;
+    upgrade(&mut cluster, release, async |cluster| {
+        let change = wait_for_change(cluster, |_| true).await;
         for field in ["id", "table", "change"] {
-            assert_eq!(change[field], paused[field], "node {id}: {change}");
+            assert_eq!(change[field], paused[field], "{change}");
         }
-        assert!(change["ended"].is_null(), "node {id}: {change}");
-        assert_eq!(note_type(&cluster).await, OLD_TYPE);
-    }
+        assert!(change["ended"].is_null(), "{change}");
+        assert_eq!(note_type(cluster).await, OLD_TYPE);
+        expected.update_and_delete(cluster).await;
+    })
+    .await;
 
     // The shadow table of f3db468a may be inexact, so the current version copies the rows again.
     let kept_rows = match release {
@@ -85,47 +91,6 @@ async fn alter_across_upgrade(release: Release) {
     outcomes.acknowledged.extend(expected.notes.keys());
     assert_rows_survived(&cluster.sockets(), &outcomes, &BTreeSet::new()).await;
     assert_only_expected_warnings(&cluster);
-    cluster.stop();
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn foreign_keys_are_refused_until_every_node_is_upgraded() {
-    const ALTER: [&str; 4] = ["alter", "--table", "app.child", "MODIFY n BIGINT"];
-    let released = released_binary(Release::F3DB468A).await;
-    let mut cluster = Cluster::start("upgrade-keys", &released, ClusterOptions::default()).await;
-    let mut sql = connect_to_primary(&cluster).await;
-    sql.run_all(&[
-        "CREATE TABLE app.parent (id INT PRIMARY KEY)",
-        "CREATE TABLE app.child (id INT PRIMARY KEY, n INT, body TEXT, FOREIGN KEY (id) REFERENCES parent (id))",
-        "INSERT INTO app.parent WITH RECURSIVE s (i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM s WHERE i < 49) \
-         SELECT a.i * 50 + b.i FROM s a, s b",
-        // Only a table of more than 8 MiB is changed online.
-        "INSERT INTO app.child SELECT id, id, REPEAT('x', 5000) FROM app.parent",
-        "ANALYZE TABLE app.child",
-    ])
-    .await;
-    // A replica that has received only a part of a transaction takes a minute to shut down.
-    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
-    let [first, second, last] = cluster.upgrade_order().await[..] else {
-        panic!("expected three nodes");
-    };
-    cluster.restart_with(first, BINARY).await;
-    cluster.restart_with(second, BINARY).await;
-    cluster.switch_over(first).await;
-    let refusal = cluster.run_command(first, &ALTER).await;
-    let refusal = refusal.expect_err("the change ran although a node is outdated");
-    let reason = format!("node {last} runs an older version");
-    assert!(refusal.contains(&reason), "{refusal}");
-
-    cluster.restart_with(last, BINARY).await;
-    // The restarted node reports its version shortly after it has become healthy.
-    let is_changed = eventually(TIMEOUT, async || {
-        let result = cluster.run_command(first, &ALTER).await;
-        let result = result.inspect_err(|error| assert!(error.contains(&reason), "{error}"));
-        result.is_ok()
-    });
-    assert!(is_changed.await, "the change is still refused");
-    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
     cluster.stop();
 }
 

@@ -57,7 +57,7 @@ fn counts_rows_with_any_column_type() {
         assert_eq!(counts(table), expected, "{statement}");
         assert_eq!(expected.iter().sum::<u64>(), rows, "{statement}");
         assert!(table.is_table(b"app", b"kinds") && effects.schema == b"app");
-        assert!(effects.is_strict && !effects.is_ddl && !table.may_cascade);
+        assert!(!effects.is_ddl && !table.may_cascade);
         // A plain `UPDATE` reports no id. An upsert needs that of the updated row, here the first inserted one.
         let id = match table.updated {
             0 => id,
@@ -105,9 +105,7 @@ fn counts_rows_of_compressed_transaction() {
 }
 
 #[test]
-fn detects_strict_mode_and_ddl() {
-    let (events, _) = transaction("INSERT INTO notes (v) VALUES");
-    assert!(!read(&events).unwrap().is_strict);
+fn detects_ddl() {
     let (events, _) = transaction("CREATE TABLE late ");
     let effects = read(&events).unwrap();
     assert!(effects.is_ddl && effects.tables.is_empty());

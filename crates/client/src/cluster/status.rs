@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use anyhow::Context;
-use quorate_types::NodeView;
 use quorate_wire::status_json::StatusJson;
 use quorate_wire::v1::StatusRequest;
 
@@ -31,11 +30,6 @@ pub async fn fetch(address: &NodeAddressArgs) -> anyhow::Result<StatusJson> {
         status.last_failover = last_failover.map(Into::into);
         status.last_outage = last_outage.map(Into::into);
         status.node = view.cluster.map(|_| responder_id);
-        // The oldest release reports no versions, not even its own.
-        let responder = status.nodes.iter_mut().find(|node| node.id == responder_id);
-        if let Some(responder) = responder.filter(|responder| responder.version.is_empty()) {
-            responder.version = NodeView::OLDEST_PROGRAM.to_owned();
-        }
         Ok(status)
     };
     let limit = RESPONSE_TIMEOUT.as_secs();

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use quorate_types::NodeView;
 use quorate_wire::status_json::{NodeJson, StatusJson};
 
 use crate::cluster::schema_change::format_schema_change;
@@ -188,21 +187,16 @@ fn append_node_details(status: &StatusJson, text: &mut String) {
     }
 }
 
-/// Appends the features that are blocked by nodes with an older version, the age of the last
+/// Appends the nodes with an older version, the age of the last
 /// backup, and the recovery window.
 fn append_versions_and_backup(status: &StatusJson, text: &mut String) {
     for held_up in &status.held_up {
         let _ = writeln!(text, "{}", held_up.why);
     }
-    let Some(reporter) = status.node else { return };
-    let own = status.nodes.iter().find(|node| node.id == reporter);
-    let is_oldest = own.is_some_and(|own| own.version == NodeView::OLDEST_PROGRAM);
+    if status.node.is_none() {
+        return;
+    }
     let _ = match status.backup_age_s {
-        _ if is_oldest => writeln!(
-            text,
-            "node {reporter} is too old to report the other nodes' versions or the last backup; query a \
-             node with a newer version"
-        ),
         Some(seconds) => writeln!(
             text,
             "the last complete backup is {} old",
@@ -292,7 +286,7 @@ fn format_age(seconds: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use quorate_types::NodeView;
+
     use quorate_wire::status_json::{
         NodeJson, OutdatedNodeJson, PurgeBlockerJson, RaftLogJson, RaftRoleJson, RetentionJson,
         StatusJson,
@@ -341,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn shows_blocked_features_and_backup_age() {
+    fn shows_outdated_nodes_and_backup_age() {
         let node = |id, version: &str| NodeJson {
             id,
             version: version.to_owned(),
@@ -349,7 +343,7 @@ mod tests {
         };
         let mut status = StatusJson {
             node: Some(1),
-            nodes: vec![node(1, "0.2.0"), node(2, NodeView::OLDEST_PROGRAM)],
+            nodes: vec![node(1, "0.6.0"), node(2, "0.5.0")],
             held_up: vec![OutdatedNodeJson {
                 id: 2,
                 features: Vec::new(),
@@ -371,8 +365,6 @@ mod tests {
         (status.restorable_from_age_s, status.archive_age_s) = (Some(6 * 86_400), Some(40));
         let window = "point-in-time recovery is possible from 6 d ago to 40 s ago";
         assert_has_line(&status, window);
-        status.node = Some(2);
-        assert!(render_status(&status).contains("query a node with a newer version"));
     }
 
     #[test]

@@ -18,7 +18,7 @@ pub async fn until_healthy(at: &NodeAddressArgs, timeout: Duration) -> anyhow::R
     let deadline = Instant::now() + timeout;
     loop {
         let reason = match fetch(at).await {
-            Ok(status) => match unhealthy_reason(&status) {
+            Ok(status) => match unhealthy_reason(&status).or_else(|| pending_repair(&status)) {
                 None => return Ok(()),
                 Some(reason) => reason,
             },
@@ -29,6 +29,13 @@ pub async fn until_healthy(at: &NodeAddressArgs, timeout: Duration) -> anyhow::R
         }
         sleep(POLL_INTERVAL).await;
     }
+}
+
+fn pending_repair(status: &StatusJson) -> Option<String> {
+    let mut replicas = status.nodes.iter().filter(|node| node.role == "replica");
+    let marked = replicas.find(|node| !node.differs.is_empty())?;
+    let (id, tables) = (marked.id, marked.differs.join(", "));
+    Some(format!("node {id} differs from the primary in {tables}"))
 }
 
 /// Returns the reason why the next node must not be stopped yet, or `None` if the cluster is fully

@@ -18,10 +18,7 @@ pub use permit::ClonePermits;
 pub use record::{EventLocationInRaftLog, TransactionIndexEntry, TransactionIndexRecord};
 pub use snapshot::{Snapshot, SnapshotGtidRecord};
 pub(crate) use snapshot::{SnapshotDecoder, SnapshotEncoder};
-pub use state::{
-    ACCEPT_ERRANT_LEVEL, APPLY_LEVEL, FOLLOW_LEVEL, FOREIGN_KEY_CUTOVER_LEVEL, HIDDEN_COPY_LEVEL,
-    ReplicatedState,
-};
+pub use state::{ACCEPT_ERRANT_LEVEL, APPLY_LEVEL, FOLLOW_LEVEL, ReplicatedState};
 
 #[cfg(test)]
 mod tests;

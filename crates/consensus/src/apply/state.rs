@@ -10,16 +10,9 @@ use quorate_types::{
 use super::permit::ClonePermits;
 use super::record::{EventLocationInRaftLog, TransactionIndexEntry, TransactionIndexRecord};
 
-/// The highest apply level (version of the state machine rules) that this binary supports.
+/// The highest apply level (version of the state machine rules) that this binary supports. Levels 4 and 5 have the rules
+/// of level 3.
 pub const APPLY_LEVEL: u32 = 5;
-
-/// The lowest apply level of a member whose feed presents an online schema change as a plain `ALTER TABLE`, and which
-/// continues to mark such a change as the primary. This level has the same rules as level 3.
-pub const HIDDEN_COPY_LEVEL: u32 = 5;
-
-/// The lowest apply level of a member that completes the interrupted cutover of a table with foreign keys when it
-/// becomes the primary. This level has the same rules as level 3, so [`Settings::apply_level`] is never raised to it.
-pub const FOREIGN_KEY_CUTOVER_LEVEL: u32 = 4;
 
 /// The lowest apply level at which [`Settings::writer`] is honored. An older binary would ignore it
 /// and let clients write.

@@ -46,6 +46,8 @@ pub(crate) struct PeerVerifier {
     /// The rejection reasons that were already logged, per peer, so that each is logged once. There
     /// can be several, because two nodes may reject each other for different reasons.
     rejections: Mutex<BTreeMap<NodeId, BTreeSet<String>>>,
+    /// The peers that are rejected whatever their identity, each with the reason.
+    refusals: Mutex<BTreeMap<NodeId, String>>,
 }
 
 /// The incarnation that the Raft membership lists for a node, or `None` if there is none to check
@@ -67,6 +69,7 @@ impl PeerVerifier {
             history: Mutex::new(history),
             save_lock: tokio::sync::Mutex::default(),
             rejections: Mutex::default(),
+            refusals: Mutex::default(),
         }
     }
 
@@ -130,6 +133,14 @@ impl PeerVerifier {
                 "Raft messages between this node and a peer are being rejected"
             );
         }
+    }
+
+    pub(crate) fn set_refusal(&self, peer: NodeId, reason: Option<String>) {
+        let mut refusals = self.refusals.lock();
+        match reason {
+            Some(reason) => refusals.insert(peer, reason),
+            None => refusals.remove(&peer),
+        };
     }
 
     /// Clears the recorded rejections of `peer` after a successful exchange.
@@ -218,6 +229,9 @@ impl PeerVerifier {
             )));
         }
         let from = NodeId(peer.from);
+        if let Some(reason) = self.refusals.lock().get(&from) {
+            return Err(Status::failed_precondition(reason));
+        }
         let incarnation = Incarnation(peer.incarnation);
         if let Some(registered) = registered
             && registered != incarnation

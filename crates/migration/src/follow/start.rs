@@ -29,7 +29,7 @@ pub struct StartReplicationArgs {
     ignore: Option<GtidSet>,
     /// Resume even though the source refused to replicate to the follower. This asserts that the
     /// source has not lost any transactions.
-    #[arg(long, alias = "nothing-was-lost")]
+    #[arg(long)]
     assume_no_data_loss: bool,
     #[command(flatten)]
     output: OutputArgs,

@@ -59,11 +59,11 @@ pub struct WriteSwitchoverArgs {
     no_compare: bool,
     /// Do not throttle commits on the source server if the follower is not keeping up. The command
     /// then fails if the lag does not shrink.
-    #[arg(long, alias = "no-slow-down")]
+    #[arg(long)]
     no_throttle: bool,
     /// Do not set up reverse replication: leave the source read-only, without following the new
     /// writer.
-    #[arg(long, alias = "no-way-back")]
+    #[arg(long)]
     no_reverse_replication: bool,
     /// Confirm that you have stopped all writers. Use this for a source that cannot be made
     /// read-only, as with some cloud services.

@@ -341,11 +341,6 @@ impl AdminSession {
         self.set_read_only(1).await
     }
 
-    /// Returns whether `log_replica_updates` is on.
-    pub async fn logs_replica_updates(&mut self) -> Result<bool, AdminSessionError> {
-        self.is_on("log_replica_updates").await
-    }
-
     pub async fn global_variables(
         &mut self,
     ) -> Result<BTreeMap<String, String>, AdminSessionError> {

@@ -3,7 +3,6 @@
 use quorate_mysql_wire::{QueryResult, Row};
 use quorate_types::{GtidSet, Secret};
 
-use crate::install::version::Version;
 use crate::session::admin::{AdminSession, AdminSessionError, parse_gtid_set, quote};
 use crate::settings::rules::TRANSACTION_BYTES_MAX;
 
@@ -12,8 +11,6 @@ use crate::settings::rules::TRANSACTION_BYTES_MAX;
 pub(super) const SOURCE_REFUSED_CODES: [&str; 2] = ["1236", "13114"];
 /// MySQL's error "The query does not comply with variable require_row_format restrictions".
 const ROW_FORMAT_REQUIRED_CODE: &str = "3944";
-/// The first version with `GTID_ONLY`, which stops a replica from persisting file positions.
-const GTID_ONLY_SINCE: Version = Version::new(8, 0, 27);
 /// Part of the state of an applier that is waiting for the receiver.
 const RELAY_LOG_READ_STATE: &str = "has read all relay log";
 /// The states of idle replication threads.
@@ -91,17 +88,14 @@ impl AdminSession {
         source: &ReplicationSource,
         stream: ReplicaRowFormatRequirement,
     ) -> Result<(), AdminSessionError> {
-        let version = self.identity().await?.version;
         self.stop_replication_and_reset().await?;
         // A replica must accept every transaction that a primary accepted, whatever its own size
         // limit was.
         self.limit_transaction_size(TRANSACTION_BYTES_MAX).await?;
         let action = "configure replication from the feed";
         let gtid_only = match stream {
-            ReplicaRowFormatRequirement::RowsOnly if version >= GTID_ONLY_SINCE => {
-                ", REQUIRE_ROW_FORMAT=1, GTID_ONLY=1"
-            }
-            ReplicaRowFormatRequirement::RowsOnly | ReplicaRowFormatRequirement::Any => "",
+            ReplicaRowFormatRequirement::RowsOnly => ", REQUIRE_ROW_FORMAT=1, GTID_ONLY=1",
+            ReplicaRowFormatRequirement::Any => "",
         };
         // Retry forever, because the feed belongs to this server's own node and always returns. A
         // retry count of 0 is unlimited only for connecting: a connection that is lost twice before

@@ -147,21 +147,12 @@ impl AdminSession {
             .await
     }
 
-    /// Blocks writes to the table until [`AdminSession::unlock_table`] is called or the session closes,
-    /// which happens after 2 s of inactivity. On return, every transaction that wrote to the table
-    /// is committed and in `gtid_executed`. Returns `false` if the table does not exist.
+    /// Blocks writes to the tables until [`AdminSession::unlock_table`] is called or the session closes,
+    /// which happens after 2 s of inactivity. On return, every transaction that wrote to them
+    /// is committed and in `gtid_executed`. Returns `false` if one of them does not exist.
     ///
     /// If this call is cancelled, the server keeps waiting for the lock for up to a second. See
     /// [`AdminSession::kill_check_sessions`].
-    ///
-    /// # Errors
-    /// If a transaction holds the table for more than a second.
-    pub async fn lock_table(&mut self, table: &TableName) -> Result<bool, AdminSessionError> {
-        self.lock_tables(std::slice::from_ref(table)).await
-    }
-
-    /// Like [`AdminSession::lock_table`], but locks several tables at once. Returns `false` if any of
-    /// them does not exist.
     ///
     /// # Errors
     /// If a transaction holds one of the tables for more than a second.

@@ -93,7 +93,6 @@ impl Backup for BackupService {
         let request = require_node_caller(request)?;
         require_same_cluster(self.context.cluster, request.cluster_id)?;
         if self.context.config.witness {
-            // Older releases recognize this error by the words "it has no feed": see `BinlogUnavailableReason`.
             let text = "this node is a witness: it has no feed";
             return Err(BinlogUnavailableReason::Witness.to_status(text));
         }

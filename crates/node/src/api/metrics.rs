@@ -93,7 +93,7 @@ impl Collector for ClusterStatusCollector {
         )?;
         writer.gauge(
             "quorate_older_nodes",
-            "Number of nodes whose older Quorate version keeps the cluster from using newer features.",
+            "Number of nodes that run an older Quorate version than this node.",
             view.held_up.len(),
         )?;
         writer.backups(&view)?;

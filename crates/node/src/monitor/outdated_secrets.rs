@@ -67,7 +67,7 @@ async fn find_problem<N: Net, H: Host>(
     let file = context.config.secrets.display();
     if context.phase() == MysqldLifecycleState::Replica
         && let Some(user) = find_refused_account(context, server).await
-        // Servers of version 0.1.0 have no feed account until a newer node becomes the primary.
+        // The primary restores this account by itself.
         && user != FEED_USER
     {
         return Some(format!(

@@ -90,16 +90,7 @@ impl<H: Host> ViewCacheRefresh<H> {
             return Ok(());
         }
         let reply = catalog::stored_programs_of(context, primary, known.map(|known| known.version));
-        let reply = reply.await;
-        // This node would not learn of the programs that are created under an older version.
-        if reply
-            .as_ref()
-            .is_err_and(|status| status.code() == tonic::Code::Unimplemented)
-            && context.config.witness
-        {
-            context.serving.views.programs.forget();
-        }
-        let (version, listing) = reply.map_err(ViewRefreshError::Primary)?;
+        let (version, listing) = reply.await.map_err(ViewRefreshError::Primary)?;
         let was_final = known.is_some_and(|known| known.final_for.is_some());
         let is_final = listing
             .as_ref()

@@ -17,7 +17,6 @@ use quorate_wire::v1::passwords_client::PasswordsClient;
 use ring::digest;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
-use tonic::Code;
 
 use super::local_accounts::{LocalAccountLookup, LookupTiming};
 use super::{RESPONSE_TIMEOUT, client_host, random_bytes, unseal};
@@ -40,8 +39,6 @@ type AccountLookupResult = Result<ClientAccount, AccountLookupError>;
 /// The reason why an account could not be looked up on a node.
 #[derive(Clone, Debug)]
 enum AccountLookupError {
-    /// The node runs an older version that does not support the request.
-    Unsupported,
     /// The node responded, but encrypted its reply with a different secret.
     SecretsMismatch,
     /// The lookup failed, and may succeed later.
@@ -137,9 +134,6 @@ impl MysqlPasswordVerifier {
         let reply = timeout(RESPONSE_TIMEOUT, client.account(request)).await;
         let reply = match reply.map_err(|_| failed(LoginCheckError::Timeout { node }))? {
             Ok(reply) => reply.into_inner(),
-            Err(status) if status.code() == Code::Unimplemented => {
-                return Err(AccountLookupError::Unsupported);
-            }
             Err(status) => {
                 let message = status.message().to_owned();
                 return Err(failed(LoginCheckError::Peer { node, message }));
@@ -276,14 +270,6 @@ impl AccountVerifier for MysqlPasswordVerifier {
                 Err(AccountLookupError::Failed(error)) => Err(error),
                 Err(AccountLookupError::SecretsMismatch) => {
                     Err(LoginCheckError::SecretsMismatch { node })
-                }
-                // The local mysqld has the same accounts, apart from replication lag. If it is
-                // unavailable too, allow the login attempt.
-                Err(AccountLookupError::Unsupported) => {
-                    match self.account(self.context.node(), user, host).await {
-                        Ok(account) => self.validate_login(account, password).await,
-                        Err(_) => Ok(None),
-                    }
                 }
             }
         }

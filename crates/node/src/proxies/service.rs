@@ -195,7 +195,7 @@ impl Proxies for ProxiesService {
             updates
                 .map(move |update| {
                     let _held = &permit;
-                    Ok(update)
+                    update
                 })
                 .boxed(),
         ))
@@ -328,7 +328,6 @@ impl Proxies for ProxiesService {
             Some(EffectsReply {
                 schema: effects.schema.into(),
                 is_ddl: effects.is_ddl,
-                is_strict: effects.is_strict,
                 tables: effects.tables.into_iter().map(encode_table).collect(),
             })
         };

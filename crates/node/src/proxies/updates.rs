@@ -4,16 +4,17 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
+use futures_util::{FutureExt, StreamExt};
 use quorate_config::{AlterTablePolicy, Config};
 use quorate_proxy::ClusterWatch;
+use quorate_types::release::unsupported_peer_reason;
 use quorate_types::{ClusterView, NodeId, NodeView, ReadFreshness};
 use quorate_wire::v1::{ProxyHoldReply, ProxyUpdate, ProxyView, Role, proxy_view};
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 use tokio_stream::wrappers::WatchStream;
-use tonic::Streaming;
+use tonic::{Status, Streaming};
 
 use crate::core::context::NodeContext;
 use crate::feature_state::FeatureState;
@@ -21,6 +22,8 @@ use crate::tasks::BackgroundTasks;
 
 /// A proxy treats a node as vanished after 700 ms without an update.
 const REPEAT_INTERVAL: Duration = Duration::from_millis(500);
+/// A proxy gives up a silent node after the same time.
+const FIRST_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Starts the task that builds the view once for all proxies.
 pub(super) fn publish_views(
@@ -115,7 +118,7 @@ pub(super) fn stream(
     views: watch::Receiver<ProxyView>,
     address: Option<IpAddr>,
     replies: Streaming<ProxyHoldReply>,
-) -> BoxStream<'static, ProxyUpdate> {
+) -> BoxStream<'static, Result<ProxyUpdate, Status>> {
     let mut programs = context.serving.stored_programs();
     let first = ProxyUpdate {
         view: Some(views.borrow().clone()),
@@ -140,17 +143,32 @@ pub(super) fn stream(
         }))
     });
     let listed = FeatureState::of(context).proxies.add(address);
+    // Every supported proxy reports its version in response to the first update.
     let receive = async move {
         let mut replies = replies;
-        while let Ok(Some(reply)) = replies.message().await {
+        let mut next = timeout(FIRST_REPORT_TIMEOUT, replies.message()).await;
+        while let Ok(Ok(Some(reply))) = next {
             exchange.send_modify(|exchange| exchange.on_reply(reply.hold_id, reply.is_idle));
-            if let Some(report) = reply.report {
-                listed.on_report(report);
-            }
+            listed.on_report(reply.report?);
+            next = Ok(replies.message().await);
         }
+        next.ok().map(drop)
     };
-    stream::iter([first])
-        .chain(stream::select(programs, stream::select(views, holds)))
-        .take_until(receive)
-        .boxed()
+    let refusal = receive.map(|reported| {
+        let reason = format!(
+            "this proxy is not responding, or {}",
+            unsupported_peer_reason()
+        );
+        reported
+            .is_none()
+            .then(|| Err(Status::failed_precondition(reason)))
+    });
+    let updates =
+        stream::iter([first]).chain(stream::select(programs, stream::select(views, holds)));
+    let items = stream::select(
+        updates.map(|update| Some(Ok(update))),
+        stream::once(refusal),
+    );
+    // gRPC ends the stream at an error.
+    items.scan((), |(), item| std::future::ready(item)).boxed()
 }

@@ -8,6 +8,7 @@ use futures_util::future::{BoxFuture, OptionFuture, join};
 use quorate_config::Config;
 use quorate_consensus::apply::APPLY_LEVEL;
 use quorate_net::ClusterTls;
+use quorate_types::release::VERSION;
 use quorate_types::{ClusterView, Incarnation, NodeId, NodeView, Role};
 use quorate_wire::status_json::StatusJson;
 use quorate_wire::v1::admin_server::{Admin, AdminServer};
@@ -36,7 +37,6 @@ use crate::http::{HealthCheckError, StatusSource};
 use crate::rpc::RpcResult;
 use crate::start::listeners::Listeners;
 use crate::verify::{ChecksumResult, VerifyResult};
-use crate::view::blocked_features::VERSION;
 use crate::view::status_stream::StatusStream;
 
 /// How long in-flight requests may take to finish once the cluster has been discovered.

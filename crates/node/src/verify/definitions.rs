@@ -9,7 +9,7 @@ use tokio::time::timeout;
 
 use super::error::{ReadTableError, ReplicaChecksumError};
 use super::obstacle::reported_marks;
-use super::position::{PendingChecksum, PositionedSnapshots};
+use super::position::PendingChecksum;
 use super::results::{TableComparison, TableComparisonResult};
 use super::{ConsistencyChecker, TABLE_ATTEMPTS, TABLE_RETRY_DELAY, with_timeout};
 use crate::core::shared_state::data_marks::MarkKind;
@@ -204,7 +204,7 @@ impl ConsistencyChecker {
         let snapshots = self
             .take_positioned_snapshots(&TableName::default(), None, nodes, epoch)
             .await?;
-        let PositionedSnapshots::Opened(primary, replicas) = snapshots else {
+        let Some((primary, replicas)) = snapshots else {
             return Err(ReadTableError::PrimaryChanged);
         };
         let replies = replicas.into_iter().map(|(node, replies)| async move {

@@ -78,10 +78,6 @@ pub(super) enum ReplicaChecksumError {
     UnknownAddress,
     #[error("the node did not respond")]
     NoResponse,
-    #[error("the node is too old to compare key ranges")]
-    RangeUnsupported,
-    #[error("the node is too old to pause its feed")]
-    PauseUnsupported,
     #[error("the replica is lagging, and did not take its snapshot in time")]
     SnapshotTimeout,
     #[error("the comparison timed out")]
@@ -108,14 +104,8 @@ pub(super) enum ReadTableError {
     Connect(#[from] ServerQueryError),
     #[error(transparent)]
     Query(#[from] AdminSessionError),
-    #[error("timed out waiting for a transaction that holds the table")]
-    LockTimeout,
-    #[error("the table lock may have been lost early")]
-    LockLost(#[source] AdminSessionError),
     #[error("timed out taking a snapshot on the primary")]
-    UnlockedSnapshotTimeout,
-    #[error("the primary's mysqld did not take its snapshot within the time limit")]
-    LockedSnapshotTimeout,
+    SnapshotTimeout,
     #[error("a commit on the primary took too long to finish")]
     CommitInProgress,
     #[error("the primary could not compute its checksum")]

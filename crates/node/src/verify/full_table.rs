@@ -4,25 +4,19 @@
 
 use std::collections::BTreeMap;
 
-use quorate_consensus::apply::HIDDEN_COPY_LEVEL;
 use quorate_mysqld::{BaseTable, KeyRange, TableName};
 use quorate_types::{NodeId, error_chain};
 
 use super::error::ReadTableError;
 use super::results::{TableComparison, TableComparisonResult};
 use super::snapshot::TableDigest;
-use super::table_compare::{TableChecksumOptions, TableLockTimeouts};
+use super::table_compare::TableChecksumOptions;
 use super::{ConsistencyChecker, TABLE_ATTEMPTS, TABLE_RETRY_DELAY, with_timeout};
-use crate::core::leadership::require_apply_level;
 use crate::core::shared_state::data_marks::MarkKind;
 
 const RANGE_ROWS_MAX: u64 = 1_000_000;
 /// A range is so small that a server which reads only this many rows per second stays within `verify.table_max_s`.
 const ROWS_PER_S_MIN: u64 = 1000;
-
-/// Members of this apply level can pause their feeds. With an older one, every range would lock the table, so the table
-/// is read as a whole.
-const FEED_PAUSE_LEVEL: u32 = HIDDEN_COPY_LEVEL;
 
 type ResultsByNode = BTreeMap<NodeId, TableComparisonResult>;
 
@@ -116,7 +110,7 @@ impl ConsistencyChecker {
         };
         let scope = TableChecksumOptions {
             range: (range != KeyRange::default()).then(|| range.clone()),
-            exact: Some(TableLockTimeouts::FOREGROUND),
+            is_exact: true,
         };
         if scope.range.is_some() && created.is_none() {
             *created = Some(self.creation_time(table).await?);
@@ -159,11 +153,6 @@ impl ConsistencyChecker {
         table: &TableName,
         after: &[String],
     ) -> Result<Option<KeyRange>, ReadTableError> {
-        if after.is_empty()
-            && require_apply_level(&self.context.members(), FEED_PAUSE_LEVEL).is_err()
-        {
-            return Ok(Some(KeyRange::default()));
-        }
         let (epoch, time_limit) = (self.serving_epoch()?, self.table_timeout());
         let rows = time_limit.as_secs().saturating_mul(ROWS_PER_S_MIN);
         let rows = rows.clamp(ROWS_PER_S_MIN, RANGE_ROWS_MAX);

@@ -24,8 +24,7 @@ pub(super) fn load(context: &NodeContext) -> ConsistencyChecksSnapshot {
     saved
 }
 
-/// Copies the pending checks from the primary's status. A primary of an older version does not
-/// publish them.
+/// Copies the pending checks from the primary's status.
 pub(super) fn sync_from_primary(context: &NodeContext) {
     let primary = context.cluster_view().primary;
     let state = primary.and_then(|primary| FeatureState::of(context).peer_state(primary));
@@ -40,8 +39,7 @@ pub(super) fn sync_from_primary(context: &NodeContext) {
 pub(super) async fn scan_log_for_ddl(context: &NodeContext) -> Result<(), LogReadError> {
     let pending = &context.shared.pending_checks;
     let last = *context.raft.applied().borrow();
-    // The position is unknown if the previous primary failed before publishing it, or runs an
-    // older version that does not scan.
+    // The position is unknown if the previous primary failed before publishing it.
     let scanned_to = pending.borrow().scanned_to();
     let scanned_to = scanned_to.unwrap_or_else(|| context.applied_state().last_purged);
     let record = |_, events: &[u8]| {

@@ -1,4 +1,4 @@
-//! The primary's side of a comparison at an exact position in the log, which needs no table lock (protocol 4.11).
+//! The primary's side of a comparison at an exact position in the log (protocol 4.11).
 
 use std::time::Duration;
 
@@ -30,14 +30,8 @@ struct PausedReplica {
 pub(super) type PendingChecksum =
     Result<tonic::Streaming<ChecksumTableReply>, ReplicaChecksumError>;
 
-/// The result of an attempt to open snapshots at one position.
-pub(super) enum PositionedSnapshots {
-    /// The primary has its snapshot, and the replicas will open theirs when they reach its position.
-    Opened(Box<TableSnapshot>, Vec<(NodeId, PendingChecksum)>),
-    NoTable,
-    /// A replica runs an older release.
-    Unsupported,
-}
+/// The primary's snapshot, and the replicas that will open theirs when they reach its position.
+pub(super) type PositionedSnapshots = (TableSnapshot, Vec<(NodeId, PendingChecksum)>);
 
 /// Builds the request with which a replica computes the checksum of `range`.
 pub(super) fn checksum_request(
@@ -61,22 +55,18 @@ pub(super) fn checksum_request(
 }
 
 impl ConsistencyChecker {
-    /// An empty `table` stands for the definitions.
+    /// Returns `None` if the table does not exist. An empty `table` stands for the definitions.
     pub(super) async fn take_positioned_snapshots(
         &self,
         table: &TableName,
         range: Option<&KeyRange>,
         nodes: &[NodeId],
         epoch: Epoch,
-    ) -> Result<PositionedSnapshots, ReadTableError> {
+    ) -> Result<Option<PositionedSnapshots>, ReadTableError> {
         let (reader, mut monitor) = (self.session().await?, self.session().await?);
         let version = with_timeout(monitor.identity()).await?.version_text;
         let pauses = nodes.iter().map(|node| self.pause_replica(*node));
         let replicas = futures_util::future::join_all(pauses).await;
-        let is_old = |replica: &_| matches!(replica, &Err(ReplicaChecksumError::PauseUnsupported));
-        if replicas.iter().any(is_old) {
-            return Ok(PositionedSnapshots::Unsupported);
-        }
         // A replica can be ahead of the primary, which commits a transaction only after its ACK.
         let mut received = GtidSet::new();
         for replica in replicas.iter().flatten() {
@@ -91,7 +81,7 @@ impl ConsistencyChecker {
                 .prepare_snapshot(reader, monitor, table, self.table_timeout());
         let position = self.open_between_commits(&mut snapshot, &added).await?;
         if !position.has_table {
-            return Ok(PositionedSnapshots::NoTable);
+            return Ok(None);
         }
         let request = checksum_request(table, range, epoch, version, &position.executed);
         let send_request = |replica: PausedReplica| {
@@ -103,7 +93,7 @@ impl ConsistencyChecker {
             .into_iter()
             .map(|replica| replica.map(send_request));
         let replies = nodes.iter().copied().zip(replies).collect();
-        Ok(PositionedSnapshots::Opened(Box::new(snapshot), replies))
+        Ok(Some((snapshot, replies)))
     }
 
     async fn pause_replica(&self, node: NodeId) -> Result<PausedReplica, ReplicaChecksumError> {
@@ -111,15 +101,8 @@ impl ConsistencyChecker {
         let mut client = client.ok_or(ReplicaChecksumError::UnknownAddress)?;
         let (request, requests) = mpsc::channel(1);
         let pause = async {
-            let mut replies = match client
-                .checksum_at_position(ReceiverStream::new(requests))
-                .await
-            {
-                Err(status) if status.code() == tonic::Code::Unimplemented => {
-                    return Err(ReplicaChecksumError::PauseUnsupported);
-                }
-                response => response?.into_inner(),
-            };
+            let replies = client.checksum_at_position(ReceiverStream::new(requests));
+            let mut replies = replies.await?.into_inner();
             let first = replies.message().await?;
             let received =
                 first.and_then(|first| GtidSet::try_from_wire(&first.paused_after_gtid_set).ok());

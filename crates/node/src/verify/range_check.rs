@@ -12,7 +12,7 @@ use quorate_types::{NodeId, Role, Standing, error_chain};
 
 use super::results::TableComparisonResult;
 use super::snapshot::TableDigest;
-use super::table_compare::{TableChecksumOptions, TableLockTimeouts};
+use super::table_compare::TableChecksumOptions;
 use super::throttle::TableChecksumThrottle;
 use super::{ConsistencyChecker, OPERATION_TIMEOUT, with_timeout};
 
@@ -106,7 +106,7 @@ impl ConsistencyChecker {
         for _ in 0..ATTEMPTS_MAX {
             let scope = TableChecksumOptions {
                 range: Some(range.clone()),
-                exact: is_exact.then_some(TableLockTimeouts::BACKGROUND),
+                is_exact,
             };
             let Some(result) = self.read_range(throttle, table, &scope).await else {
                 is_exact = true;
@@ -179,8 +179,8 @@ impl ConsistencyChecker {
         }
         if !differences.is_empty() {
             return scope
-                .exact
-                .map(|_| RangeComparisonResult::Differs(differences));
+                .is_exact
+                .then_some(RangeComparisonResult::Differs(differences));
         }
         Some(match failure {
             None => RangeComparisonResult::Equal {

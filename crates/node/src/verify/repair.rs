@@ -163,6 +163,10 @@ impl ConsistencyChecker {
             if timeout(CLONE_START_TIMEOUT, has_started).await.is_ok() {
                 tracing::warn!(%node, table, "cloning a replica whose data differs");
                 self.context.metrics.consistency.repairs.inc();
+                let event = format!(
+                    "node {node} is being cloned, because {table} differs from the primary's"
+                );
+                self.context.recent.record(event);
             }
         }
         CloneRequest {

@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout};
 use super::definitions::to_replies;
 use super::error::ServeChecksumError;
 use super::snapshot::TableSnapshot;
-use super::{ChecksumResult, ConsistencyChecker, WRITE_BLOCK_MAX, with_timeout};
+use super::{APPLIER_WAIT_MAX, ChecksumResult, ConsistencyChecker, with_timeout};
 
 /// How long the feed stays paused for a primary that does not send its position.
 const POSITION_TIMEOUT: Duration = Duration::from_secs(3);
@@ -71,7 +71,7 @@ impl ConsistencyChecker {
         };
         let (mut session, mut monitor) = (self.session().await?, self.session().await?);
         let job = ChecksumJob::new(request, &with_timeout(monitor.identity()).await?)?;
-        let wait_s = WRITE_BLOCK_MAX.as_secs_f64();
+        let wait_s = APPLIER_WAIT_MAX.as_secs_f64();
         if !with_timeout(session.wait_for_gtids(&job.executed, wait_s)).await? {
             return Err(ServeChecksumError::Lagging);
         }
@@ -87,6 +87,7 @@ impl ConsistencyChecker {
         }
         let ready = ChecksumTableReply {
             missing: snapshot.is_none(),
+            // Release 0.5.0 expects this.
             supports_range: true,
             ..ChecksumTableReply::default()
         };

@@ -4,51 +4,26 @@
 use std::time::Duration;
 
 use quorate_mysqld::{AdminSession, KeyRange, TableName};
-use quorate_proxy::RoleWatch;
 use quorate_types::{Epoch, NodeId};
 use quorate_wire::v1::{ChecksumTableReply, ChecksumTableRequest};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::error::{ReadTableError, ReplicaChecksumError};
-use super::position::{PositionedSnapshots, checksum_request};
+use super::position::checksum_request;
 use super::snapshot::{TableDigest, TableSnapshot};
-use super::{ConsistencyChecker, WRITE_BLOCK_MAX};
+use super::{APPLIER_WAIT_MAX, ConsistencyChecker};
 
-/// The time limit for all servers to take their snapshots when no lock is used. A replica waits up
-/// to [`WRITE_BLOCK_MAX`] for its applier.
-const UNLOCKED_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Time limits for the table lock that gives all servers the same snapshot, if a replica cannot pause its feed.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct TableLockTimeouts {
-    /// How long to wait for open transactions. New writers queue behind the request meanwhile.
-    wait_max: Duration,
-    /// When to stop waiting for replicas, measured from the lock request.
-    replicas_max: Duration,
-    /// How long writers may be blocked in total.
-    total_max: Duration,
-}
-
-impl TableLockTimeouts {
-    pub(super) const FOREGROUND: Self = Self {
-        wait_max: Duration::from_millis(400),
-        replicas_max: Duration::from_millis(800),
-        total_max: WRITE_BLOCK_MAX,
-    };
-    pub(super) const BACKGROUND: Self = Self {
-        wait_max: Duration::from_millis(100),
-        replicas_max: Duration::from_millis(200),
-        total_max: Duration::from_millis(250),
-    };
-}
+/// The time limit for all servers to take their snapshots at different positions. A replica waits up
+/// to [`APPLIER_WAIT_MAX`] for its applier.
+const INEXACT_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The rows of a table to checksum, and whether all snapshots must be at the same position in the log.
 #[derive(Clone, Debug)]
 pub(super) struct TableChecksumOptions {
-    /// The key range to read. `None` reads the entire table, which older nodes support too.
+    /// The key range to read. `None` reads the entire table.
     pub(super) range: Option<KeyRange>,
-    /// With `None`, a replica's snapshot may include later writes than the primary's.
-    pub(super) exact: Option<TableLockTimeouts>,
+    /// If not, a replica's snapshot may include later writes than the primary's.
+    pub(super) is_exact: bool,
 }
 
 /// The checksums of a table on the primary and on the replicas.
@@ -92,20 +67,20 @@ impl ConsistencyChecker {
         scope: &TableChecksumOptions,
     ) -> Result<Option<TableChecksums>, ReadTableError> {
         let epoch = self.serving_epoch()?;
-        let snapshots = match scope.exact {
-            Some(lock) => {
-                self.take_exact_snapshots(table, scope, nodes, epoch, lock)
+        let snapshots = match scope.is_exact {
+            true => {
+                self.take_exact_snapshots(table, scope, nodes, epoch)
                     .await?
             }
-            None => {
+            false => {
                 let sessions = SnapshotSessions {
                     reader: self.session().await?,
                     monitor: self.session().await?,
                 };
-                let deadline = Instant::now() + UNLOCKED_SNAPSHOT_TIMEOUT;
+                let deadline = Instant::now() + INEXACT_SNAPSHOT_TIMEOUT;
                 let snapshots = self.take_snapshots(table, scope, nodes, epoch, sessions, deadline);
-                let snapshots = timeout_at(deadline + WRITE_BLOCK_MAX, snapshots).await;
-                snapshots.map_err(|_| ReadTableError::UnlockedSnapshotTimeout)??
+                let snapshots = timeout_at(deadline + APPLIER_WAIT_MAX, snapshots).await;
+                snapshots.map_err(|_| ReadTableError::SnapshotTimeout)??
             }
         };
         let Some(snapshots) = snapshots else {
@@ -153,88 +128,26 @@ impl ConsistencyChecker {
         scope: &TableChecksumOptions,
         nodes: &[NodeId],
         epoch: Epoch,
-        lock: TableLockTimeouts,
     ) -> Result<Option<ClusterTableSnapshots>, ReadTableError> {
         let positioned = self.take_positioned_snapshots(table, scope.range.as_ref(), nodes, epoch);
-        let snapshots = match positioned.await? {
-            PositionedSnapshots::Opened(primary, replicas) => {
-                let stream = |rest| ReplicaChecksumStream {
-                    first: ChecksumTableReply::default(),
-                    rest,
-                };
-                let replicas = replicas
-                    .into_iter()
-                    .map(|(node, replies)| (node, replies.map(stream)));
-                Some(ClusterTableSnapshots {
-                    primary: *primary,
-                    replicas: replicas.collect(),
-                    replica_wait: Duration::ZERO,
-                })
-            }
-            PositionedSnapshots::NoTable => None,
-            PositionedSnapshots::Unsupported => {
-                let locked = self
-                    .take_locked_snapshots(table, scope, nodes, epoch, lock)
-                    .await?;
-                locked.map(|snapshots| ClusterTableSnapshots {
-                    replica_wait: Duration::ZERO,
-                    ..snapshots
-                })
-            }
+        let stream = |rest| ReplicaChecksumStream {
+            first: ChecksumTableReply::default(),
+            rest,
         };
+        let snapshots = positioned.await?.map(|(primary, replicas)| {
+            let replicas = replicas.into_iter();
+            ClusterTableSnapshots {
+                primary,
+                replicas: replicas
+                    .map(|(node, replies)| (node, replies.map(stream)))
+                    .collect(),
+                replica_wait: Duration::ZERO,
+            }
+        });
         match self.serving_epoch() {
             Ok(now) if now == epoch => Ok(snapshots),
             _ => Err(ReadTableError::PrimaryChanged),
         }
-    }
-
-    /// Blocks writes to the table while the primary and the replicas take their snapshots. Returns
-    /// `None` if the table does not exist. Writes resume when the future completes or is dropped.
-    async fn take_locked_snapshots(
-        &self,
-        table: &TableName,
-        scope: &TableChecksumOptions,
-        nodes: &[NodeId],
-        epoch: Epoch,
-        lock: TableLockTimeouts,
-    ) -> Result<Option<ClusterTableSnapshots>, ReadTableError> {
-        let mut locking = self.session().await?;
-        let sessions = SnapshotSessions {
-            reader: self.session().await?,
-            monitor: self.session().await?,
-        };
-        let mut serving = self.context.serving.serving_epoch();
-        let started = Instant::now();
-        let deadline = started + lock.total_max;
-        let kill_guard = self.server.kill_on_drop(&locking);
-        let snapshots = async {
-            match timeout(lock.wait_max, locking.lock_table(table)).await {
-                Ok(Ok(true)) => {}
-                Ok(Ok(false)) => return Ok(None),
-                Ok(Err(error)) => return Err(ReadTableError::Query(error)),
-                Err(_) => return Err(ReadTableError::LockTimeout),
-            }
-            let replica_deadline = started + lock.replicas_max;
-            let snapshots =
-                self.take_snapshots(table, scope, nodes, epoch, sessions, replica_deadline);
-            let snapshots = snapshots.await?;
-            // If unlocking fails, the lock may have been lost before the snapshots were taken.
-            let unlocked = locking.unlock_table().await;
-            unlocked.map_err(ReadTableError::LockLost)?;
-            Ok(snapshots)
-        };
-        let snapshots = tokio::select! {
-            biased;
-            // Release the lock as soon as the gate closes, because a demotion may be about to make
-            // mysqld read-only.
-            _ = serving.wait_for(|serves| *serves != Some(epoch)) => {
-                return Err(ReadTableError::PrimaryChanged);
-            }
-            snapshots = timeout_at(deadline, snapshots) => snapshots,
-        };
-        let snapshots = snapshots.map_err(|_| ReadTableError::LockedSnapshotTimeout)??;
-        kill_guard.disarm();
-        Ok(snapshots)
     }
 
     /// Takes a snapshot on the primary, then asks each replica for a snapshot that includes the
@@ -292,14 +205,10 @@ impl ConsistencyChecker {
             .clients
             .admin(node)
             .ok_or(ReplicaChecksumError::UnknownAddress)?;
-        let needs_range = request.range.is_some();
         let snapshot = async {
             let mut rest = client.checksum_table(request).await?.into_inner();
             let first = rest.message().await?;
             let first = first.ok_or(ReplicaChecksumError::NoResponse)?;
-            if needs_range && !first.supports_range {
-                return Err(ReplicaChecksumError::RangeUnsupported);
-            }
             Ok(ReplicaChecksumStream { first, rest })
         };
         let snapshot = timeout_at(deadline, snapshot).await;

@@ -29,8 +29,8 @@ use crate::http::{
 };
 use crate::peer_silence::{PrimarySilence, peer_silence_timeout};
 use crate::tasks::BackgroundTasks;
-use crate::view::blocked_features::find_outdated_nodes;
 use crate::view::followers::FollowerLogLag;
+use crate::view::outdated_nodes::find_outdated_nodes;
 use crate::view::own::LocalNodeStatusBuilder;
 use crate::view::reports::{LastPeerStatusReport, PeerReports, REPORT_AGE_MAX};
 use crate::view::safety::{NodeVotingAndLiveness, assess_safety, more_cautious};
@@ -305,7 +305,7 @@ impl ClusterViewBuilder {
             facts.record_verification(report.last_trial_restore_ms, now_ms);
         }
         ClusterView {
-            held_up: find_outdated_nodes(&nodes, &state.members),
+            held_up: find_outdated_nodes(&nodes),
             archive_age_s: facts::age_s(facts.last_archive_ms(now_ms), now_ms),
             restorable_from_age_s: facts::age_s(facts.restorable_from_ms(now_ms), now_ms),
             backup_age_s: facts::age_s(facts.last_backup_ms(now_ms), now_ms),

@@ -6,6 +6,7 @@ use std::time::Duration;
 use quorate_consensus::apply::APPLY_LEVEL;
 use quorate_proxy::{GateHandle, ProxyHandle, RoleWatch};
 use quorate_role::MysqldLifecycleState;
+use quorate_types::release::VERSION;
 use quorate_types::{GtidSet, LogIndex, NodeView, Role, ServiceHealth};
 use quorate_wire::v1::NodeStatusReply;
 use quorate_wire::{NodeStatusReport, RaftRole};
@@ -17,8 +18,7 @@ use crate::core::server::errant::append_remedy;
 use crate::core::server::watchdog::UNRESPONSIVE;
 use crate::core::shared_state::{NodeRoleStatus, ServerHealth};
 use crate::feature_state::FeatureState;
-use crate::feature_state::reported_state::{ReportedState, encode_late_values};
-use crate::view::blocked_features::VERSION;
+use crate::feature_state::reported_state::ReportedState;
 use crate::view::commit_latency::CommitLatency;
 use crate::view::lag::{ReplicationLagTracker, ReplicationProgress};
 use crate::view::warnings::current_warnings;
@@ -109,7 +109,7 @@ impl LocalNodeStatusBuilder {
         let lag_max = context.config.read_only.max_lag;
         let (lag, exceeds_max_lag) = self.lag.observe(progress, lag_max, Instant::now());
         let is_stale = exceeds_max_lag && role == Role::Replica;
-        let computed_late = encode_late_values(latest.pending_checks.borrow().late.as_ref());
+        let has_late_values = latest.pending_checks.borrow().late.is_some();
         let differs = latest.data_marks.get().listed_names();
         let features = FeatureState::of(context);
         let backlog = features.backlog.borrow().clone();
@@ -118,7 +118,7 @@ impl LocalNodeStatusBuilder {
             healthy,
             message: match healthy {
                 true if !differs.is_empty() => self.healthy_message(MARKED_MESSAGE),
-                true => self.healthy_message(no_reads_message(is_stale, &computed_late, progress)),
+                true => self.healthy_message(no_reads_message(is_stale, has_late_values, progress)),
                 false => message.unwrap_or_default(),
             },
             gate_address: context.config.advertised.gate.to_string(),
@@ -137,7 +137,7 @@ impl LocalNodeStatusBuilder {
             kept_cuts: features.discarded_transactions.borrow().clone(),
             log: *latest.log.borrow(),
             differs,
-            computed_late,
+            computed_late: if has_late_values { "unchecked" } else { "" }.to_owned(),
             settings: (**latest.settings.borrow()).clone(),
             host: context.host_name.clone(),
             commit_us: self.mean_commit_us(),
@@ -311,14 +311,14 @@ impl From<UnencodedReport> for NodeStatusReply {
 /// Returns the reason why a healthy node serves no reads, or an empty string if it serves them.
 fn no_reads_message(
     is_stale: bool,
-    computed_late: &str,
+    has_late_values: bool,
     progress: ReplicationProgress,
 ) -> &'static str {
-    match (is_stale, computed_late.is_empty()) {
+    match (is_stale, has_late_values) {
         (true, _) => STALE_MESSAGE,
-        (false, false) if progress.missing > 0 => CATCHING_UP_MESSAGE,
-        (false, false) => UNCHECKED_MESSAGE,
-        (false, true) => "",
+        (false, true) if progress.missing > 0 => CATCHING_UP_MESSAGE,
+        (false, true) => UNCHECKED_MESSAGE,
+        (false, false) => "",
     }
 }
 

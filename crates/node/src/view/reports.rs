@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use quorate_consensus::Consensus;
 use quorate_proxy::{LastPeerContact, PeerContacts};
+use quorate_types::release::{is_supported_peer, unsupported_peer_reason};
 use quorate_types::{NodeId, NodeView, Role};
 use quorate_wire::NodeStatusReport;
 use quorate_wire::v1::NodeStatusReply;
@@ -228,21 +229,20 @@ impl PeerWatcher {
                 return false;
             }
         };
-        match report
-            .cluster
-            .filter(|cluster| *cluster != self.context.cluster)
-        {
+        // Release 0.1.0 reports no version.
+        let version = &mut report.view.program_version;
+        if version.is_empty() {
+            "0.1.0".clone_into(version);
+        }
+        let too_old = (!is_supported_peer(version)).then(unsupported_peer_reason);
+        let refusal = too_old
+            .as_ref()
+            .map(|reason| format!("node {peer} {reason}"));
+        self.consensus.set_peer_refusal(peer, refusal);
+        match too_old.or_else(|| self.describe_other_cluster(&report)) {
             None => self.failures = 0,
-            // Its roles, settings and backups say nothing about this cluster.
-            Some(other) => {
-                let writes = if report.view.role == Role::Primary {
-                    ", and accepts writes as its primary"
-                } else {
-                    ""
-                };
-                let message = format!(
-                    "belongs to another cluster, {other}{writes}. Clusters cannot be merged: keep one, and replace the nodes of the other"
-                );
+            // Its roles, settings and backups must not count.
+            Some(message) => {
                 let view = NodeView {
                     message,
                     host: report.view.host,
@@ -258,9 +258,6 @@ impl PeerWatcher {
                     Arc::default(),
                 );
             }
-        }
-        if report.view.program_version.is_empty() {
-            report.view.program_version = NodeView::OLDEST_PROGRAM.to_owned();
         }
         let report = LastPeerStatusReport {
             report: Arc::new(report),
@@ -278,5 +275,18 @@ impl PeerWatcher {
             self.consensus.on_peer_resumed(peer, previous.received_at);
         }
         true
+    }
+
+    fn describe_other_cluster(&self, report: &NodeStatusReport) -> Option<String> {
+        let other = report
+            .cluster
+            .filter(|cluster| *cluster != self.context.cluster)?;
+        let writes = match report.view.role {
+            Role::Primary => ", and accepts writes as its primary",
+            _ => "",
+        };
+        Some(format!(
+            "belongs to another cluster, {other}{writes}. Clusters cannot be merged: keep one, and replace the nodes of the other"
+        ))
     }
 }

@@ -11,7 +11,7 @@ use crate::StreamConnector;
 use crate::gate::GateHandle;
 use crate::gate::protocol::{
     GateConnectionRejection, GateHandshakeError, GateHandshakeReply, GateHandshakeRequest,
-    LOOPBACK, RequestedSessionKind,
+    RequestedSessionKind,
 };
 use crate::node_stream::open_node_stream;
 use crate::standalone::{ProxyPortService, STANDALONE};
@@ -35,7 +35,7 @@ pub(crate) enum GateConnectError {
     #[error("the gate address of node {0} is unknown")]
     NoAddress(NodeId),
     #[error(
-        "node {0} has never responded to this proxy: check its listen.proxies, the firewall, and that it is newer than 0.3.0"
+        "node {0} has never responded to this proxy: check its listen.proxies and the firewall"
     )]
     NoProxyPort(NodeId),
     #[error("failed to connect to node {node} at {endpoint}: {source}")]
@@ -51,11 +51,6 @@ pub(crate) enum GateConnectError {
         node: NodeId,
         cause: GateHandshakeError,
     },
-    #[error(
-        "node {0} runs a version that cannot enforce the host part of accounts: upgrade it, or set \
-         applications.host_restrictions = \"ignore\""
-    )]
-    HostsNotEnforced(NodeId),
     #[error("{}", .0.text)]
     Refused(GateConnectionRejection),
 }
@@ -74,7 +69,7 @@ pub(crate) struct GateConnector<'a> {
     pub(crate) wait: Duration,
     /// The address of the client, if it is known.
     pub(crate) client: Option<IpAddr>,
-    /// Whether the connection fails unless the gate enforces host restrictions for `client`.
+    /// Whether the gate must enforce host restrictions for `client`.
     pub(crate) enforces_hosts: bool,
 }
 
@@ -128,15 +123,8 @@ impl GateConnector<'_> {
             .await
             .map_err(timed_out)?
             .map_err(|cause| GateConnectError::Handshake { node, cause })?;
-        // An older gate connects from 127.0.0.1, which is correct only for a client at that address.
-        let needs_address = hello.enforces_hosts && hello.client != Some(LOOPBACK);
         match reply {
-            GateHandshakeReply::LegacyOpen { .. } if needs_address => {
-                Err(GateConnectError::HostsNotEnforced(node))
-            }
-            GateHandshakeReply::Open { epoch } | GateHandshakeReply::LegacyOpen { epoch } => {
-                Ok((io, epoch))
-            }
+            GateHandshakeReply::Open { epoch } => Ok((io, epoch)),
             GateHandshakeReply::Refused(refusal) => Err(GateConnectError::Refused(refusal)),
         }
     }
@@ -145,44 +133,6 @@ impl GateConnector<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{CLUSTER, MemoryNet, gate_port};
-
-    #[tokio::test]
-    async fn enforcing_proxy_refuses_older_gate() {
-        let (net, node) = (MemoryNet::new(), NodeId(1));
-        let older_gate = |mut io: BoxIo| async move {
-            GateHandshakeRequest::read(&mut io).await.unwrap();
-            let reply = GateHandshakeReply::LegacyOpen { epoch: None };
-            reply.write(&mut io).await.unwrap();
-        };
-        net.serve(&gate_port(node), older_gate).await;
-        let remote = Some(IpAddr::from([192, 0, 2, 7]));
-        for (client, enforces_hosts, is_opened) in [
-            (remote, false, true),
-            (remote, true, false),
-            (None, true, false),
-            (Some(LOOPBACK), true, true),
-        ] {
-            let connector = GateConnector {
-                net: &net,
-                tls: None,
-                local_gate: None,
-                endpoint: Some(gate_port(node)),
-                cluster: CLUSTER,
-                from: NodeId(2),
-                to: node,
-                purpose: RequestedSessionKind::ReadOnly,
-                wait: Duration::ZERO,
-                client,
-                enforces_hosts,
-            };
-            match connector.open().await {
-                Ok(_) => assert!(is_opened, "{client:?}"),
-                Err(GateConnectError::HostsNotEnforced(_)) => assert!(!is_opened, "{client:?}"),
-                Err(error) => panic!("{error}"),
-            }
-        }
-    }
 
     #[test]
     fn handshake_error_prints_io_cause_once() {

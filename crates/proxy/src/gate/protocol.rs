@@ -62,7 +62,7 @@ pub(crate) struct GateHandshakeRequest {
     pub(crate) purpose: RequestedSessionKind,
     /// How long the gate may wait for its node to become able to serve, in milliseconds.
     pub(crate) wait_ms: u32,
-    /// The address of the client. `None` if it is unknown, as in the request of an older proxy.
+    /// The address of the client. `None` if it is unknown.
     pub(crate) client: Option<IpAddr>,
     /// Whether the gate must enforce host restrictions even if its own node ignores them.
     pub(crate) enforces_hosts: bool,
@@ -74,10 +74,6 @@ pub(crate) enum GateHandshakeReply {
     /// The connection is admitted. `epoch` is set if the session is only valid during that epoch,
     /// as on a primary.
     Open {
-        epoch: Option<Epoch>,
-    },
-    /// The `Open` reply of an older gate, which has ignored the client's address.
-    LegacyOpen {
         epoch: Option<Epoch>,
     },
     Refused(GateConnectionRejection),
@@ -157,8 +153,6 @@ impl GateHandshakeRequest {
             RequestedSessionKind::Clone => 2,
         });
         body.extend_from_slice(&self.wait_ms.to_le_bytes());
-        // Older gates ignore this byte, or its values above 1. That is safe: the former never receive split reads,
-        // because their nodes do not report server-local views, and the latter treat the session as a new client.
         body.push(match self.purpose {
             RequestedSessionKind::SplitReads => 1,
             RequestedSessionKind::Migration => 2,
@@ -199,15 +193,14 @@ impl GateHandshakeRequest {
             client: None,
             enforces_hosts: false,
         };
-        // Older proxies do not send the remaining fields.
-        hello.purpose = match (hello.purpose, fields.try_get_u8().unwrap_or(0)) {
+        hello.purpose = match (hello.purpose, fields.try_get_u8()?) {
             (RequestedSessionKind::ReadOnly, 1) => RequestedSessionKind::SplitReads,
             (RequestedSessionKind::ReadWrite, 2) => RequestedSessionKind::Migration,
             (RequestedSessionKind::ReadWrite, 3) => RequestedSessionKind::Administrator,
             (purpose, _) => purpose,
         };
-        hello.enforces_hosts = fields.try_get_u8().unwrap_or(0) == 1;
-        hello.client = match fields.try_get_u8().unwrap_or(0) {
+        hello.enforces_hosts = fields.try_get_u8()? == 1;
+        hello.client = match fields.try_get_u8()? {
             0 => None,
             4 => Some(IpAddr::from(fields.try_get_u32()?.to_be_bytes())),
             6 => Some(IpAddr::from(fields.try_get_u128()?.to_be_bytes()).to_canonical()),
@@ -220,7 +213,7 @@ impl GateHandshakeRequest {
 const REPLY_OPEN: u8 = 0;
 const REPLY_OPEN_IN_EPOCH: u8 = 1;
 const REPLY_REFUSED: u8 = 2;
-/// The last byte of an `Open` reply, which confirms that the gate has read the client's address.
+/// The last byte of an `Open` reply, which release 0.5.0 expects.
 const KNOWS_CLIENT_ADDRESS: u8 = 1;
 
 impl GateHandshakeReply {
@@ -231,7 +224,6 @@ impl GateHandshakeReply {
                 put_open(&mut body, *epoch);
                 body.push(KNOWS_CLIENT_ADDRESS);
             }
-            Self::LegacyOpen { epoch } => put_open(&mut body, *epoch),
             Self::Refused(GateConnectionRejection { reason, text }) => {
                 body.push(REPLY_REFUSED);
                 body.push(*reason as u8);
@@ -247,14 +239,15 @@ impl GateHandshakeReply {
         let body = read_message(io).await?;
         let mut fields = &body[..];
         match fields.try_get_u8()? {
-            REPLY_OPEN => Ok(Self::open(None, fields)),
+            REPLY_OPEN => Ok(Self::Open { epoch: None }),
             REPLY_OPEN_IN_EPOCH => {
                 let leader = LeaderId {
                     term: Term(fields.try_get_u64_le()?),
                     node: NodeId(fields.try_get_u64_le()?),
                 };
                 let index = LogIndex(fields.try_get_u64_le()?);
-                Ok(Self::open(Some(Epoch(LogId { leader, index })), fields))
+                let epoch = Some(Epoch(LogId { leader, index }));
+                Ok(Self::Open { epoch })
             }
             REPLY_REFUSED => {
                 let value = fields.try_get_u8()?;
@@ -268,14 +261,6 @@ impl GateHandshakeReply {
                 Ok(Self::Refused(GateConnectionRejection { reason, text }))
             }
             value => Err(GateHandshakeError::UnknownValue("reply type", value)),
-        }
-    }
-
-    /// Returns the reply to an admitted connection, given the bytes that follow the epoch.
-    fn open(epoch: Option<Epoch>, rest: &[u8]) -> Self {
-        match rest {
-            [KNOWS_CLIENT_ADDRESS, ..] => Self::Open { epoch },
-            _ => Self::LegacyOpen { epoch },
         }
     }
 }

@@ -82,9 +82,9 @@ fn cluster_is_searched_for_only_if_a_node_is_needed() {
         ),
         ("quorate binlog inspect n1", false, false),
         ("quorate archive --out b", true, true),
-        ("quorate backup --out b", true, true),
-        ("quorate backup --verify b", false, true),
-        ("quorate backup --list b", false, true),
+        ("quorate backup create b", true, true),
+        ("quorate backup verify b", false, true),
+        ("quorate backup list b", false, false),
         ("quorate check --config c", false, false),
     ] {
         let parsed = ParsedCommandLine::new(&words(line)).unwrap();

@@ -475,7 +475,6 @@ fn read_error_refusal(error: LogReadError) -> DumpError {
     match error {
         LogReadError::Purged { .. } => fatal_refusal(
             PURGED_SQLSTATE,
-            // Released versions search this message for "no longer has", so keep those words.
             format!(
                 "The consumer needs transactions that the cluster no longer has: {error}. Rebuild \
                  the consumer from a backup or a clone"

@@ -19,7 +19,7 @@ use quorate_wire::v1::{AlterReply, AlterRequest};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::replica_readers::find_local_reader;
 use super::requests::{AlterCommand, AlterResponse, AlterWorkerRequest, send_command};
@@ -348,13 +348,6 @@ impl OnlineSchemaChanges for SchemaChangeClient {
         async move {
             match self.send_to_primary(request).await {
                 Ok(reply) => self.to_proxy_answer(reply),
-                // The primary runs an older version that does not support this request.
-                Err(status)
-                    if status.code() == Code::Unimplemented
-                        && step == OnlineAlterStep::CheckSize =>
-                {
-                    Some(OnlineAlterStepResult::PassThrough(String::new()))
-                }
                 Err(status) => {
                     tracing::debug!(
                         why = status.message(),

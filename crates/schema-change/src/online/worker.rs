@@ -18,10 +18,7 @@ use super::requests::{AlterCommand, AlterResponse, AlterWorkerRequest};
 use super::state::{SchemaChangeError, SchemaChangeOutcome, SchemaChangeState};
 use super::table_swap::TableSwapper;
 use crate::host::{SchemaChangeHost, SharedLog};
-use crate::sql::{
-    AlterDryRun, AlterError, AlterTempSchemaSql, ForeignKeyCutover, ForeignKeyRefusal,
-    ShadowTableCopy,
-};
+use crate::sql::{AlterDryRun, AlterError, AlterTempSchemaSql, ForeignKeyCutover, ShadowTableCopy};
 
 /// The delay before the worker resumes after a transient failure.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -316,22 +313,12 @@ impl SchemaChangeWorker {
         Ok(())
     }
 
-    /// Refuses a table with foreign keys unless every member could finish its cutover after a failover.
-    fn require_support(&self, copy: &ShadowTableCopy) -> Result<(), AlterError> {
-        match self.host.member_without_foreign_key_cutover() {
-            Some(node) if copy.involves_foreign_keys() => {
-                Err(ForeignKeyRefusal::OutdatedNode { node }.into())
-            }
-            _ => Ok(()),
-        }
-    }
-
-    /// Hides the change or dry run that the session begins next from the feed's consumers, if every member can do so.
+    /// Hides the change or dry run that the session begins next from the feed's consumers.
     pub(super) async fn hide_from_feed(
         &self,
         session: &mut AdminSession,
     ) -> Result<(), SchemaChangeError> {
-        Ok(AlterTempSchemaSql::set_hidden(session, self.host.can_hide_copy()).await?)
+        Ok(AlterTempSchemaSql::set_hidden(session, true).await?)
     }
 
     pub(super) async fn session(&self) -> Result<AdminSession, SchemaChangeError> {

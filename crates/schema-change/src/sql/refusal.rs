@@ -6,7 +6,6 @@ use quorate_binlog::EventError;
 use quorate_mysql_wire::ServerError;
 use quorate_mysqld::{TableName, comma_list};
 use quorate_sql::quote_name;
-use quorate_types::NodeId;
 
 use super::{RETIRED_SCHEMA, SHADOW_SCHEMA};
 
@@ -174,10 +173,6 @@ pub enum ForeignKeyRefusal {
     CascadesIntoPartOfKey { key: String },
     #[error("the foreign keys cannot be added to the shadow table exactly: {detail}")]
     NotReproducible { detail: String },
-    #[error(
-        "node {node} runs an older version that does not support foreign keys in online schema changes"
-    )]
-    OutdatedNode { node: NodeId },
 }
 
 /// The reason why no unique key can match rows between the original table and the shadow table.

@@ -9331,8 +9331,6 @@ pub struct EffectsReply {
     pub schema: ::prost::bytes::Bytes,
     #[prost(bool, tag = "2")]
     pub is_ddl: bool,
-    #[prost(bool, tag = "3")]
-    pub is_strict: bool,
     #[prost(message, repeated, tag = "4")]
     pub tables: ::prost::alloc::vec::Vec<effects_reply::Table>,
 }

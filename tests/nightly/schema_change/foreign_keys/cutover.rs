@@ -35,24 +35,48 @@ async fn foreign_keys_hold_after_a_failover_between_any_cutover_statements() {
     cluster.stop();
 }
 
-/// The primary still runs the release, and the nodes that take over have been upgraded.
+/// All nodes of the release die during the cutover, and return with the current version.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cutover_of_fb3f357d_is_finished_after_an_upgrade() {
     let released = released_binary(Release::FB3F357D).await;
-    let options = ClusterOptions::default();
-    let (mut cluster, _certs) = start_cluster_of(&released, "alter-fk-upgrade", options).await;
-    let old = cluster.wait_for_primary(TIMEOUT).await;
-    for node in cluster.others(old) {
-        cluster.restart_with(node, BINARY).await;
-    }
-    for accepted in 1..CUTOVER_STATEMENTS.len() {
-        println!("failover after {accepted} statements of the cutover");
-        if cluster.wait_for_primary(TIMEOUT).await != old {
-            cluster.switch_over(old).await;
+    for first_lost in &CUTOVER_STATEMENTS[1..] {
+        println!("upgrade before `{first_lost}`");
+        let options = ClusterOptions::default();
+        let (mut cluster, _certs) = start_cluster_of(&released, "alter-fk-upgrade", options).await;
+        let primary = cluster.wait_for_primary(TIMEOUT).await;
+        let survivors = cluster.others(primary);
+        let mut root = cluster.node(primary).root().await;
+        let setup = [PARENT_KEY, CHILD_KEY];
+        let tables = TwinTables::create(&mut root, 0, Layout::OneSchema, &setup).await;
+        let sql = cluster.connect(primary).await;
+        let (_alter, mut blocker) =
+            PendingAlter::start_and_block_cutover(&cluster, sql, &tables.online, CHANGE).await;
+        cluster.links.cut_at_text(primary, first_lost);
+        blocker.run_all(&["COMMIT"]).await;
+        let is_cut = eventually(TIMEOUT, async || cluster.links.has_cut_relay(primary));
+        assert!(is_cut.await, "the primary never sent `{first_lost}`");
+        for id in [survivors[0], survivors[1], primary] {
+            cluster.kill_node(id).await;
+            cluster.node_mut(id).replace_binary(BINARY.as_ref());
         }
-        check_failover_after(&mut cluster, accepted).await;
+
+        cluster.links.heal();
+        for id in &survivors {
+            cluster.node_mut(*id).start(false);
+        }
+        let next = cluster.wait_for_primary_among(&survivors, TIMEOUT).await;
+        let has_ended = eventually(TIMEOUT, async || {
+            let status = cluster.node(next).status().await;
+            status.is_some_and(|status| status.node(next)["table_change"]["ended"] == "")
+        });
+        assert!(has_ended.await, "the change has not completed");
+        let mut root = cluster.node(next).root().await;
+        tables.alter_plain(&mut root, CHANGE).await;
+        cluster.node_mut(primary).start(false);
+        cluster.wait_until_healthy(TIMEOUT).await;
+        tables.assert_equivalent(&cluster).await;
+        cluster.stop();
     }
-    cluster.stop();
 }
 
 /// `LOCK TABLES` does not exclude a backup lock, which then blocks the statements after the swap.

@@ -159,7 +159,7 @@ async fn change_needs_the_privilege_and_can_be_killed() {
 
 #[tokio::test]
 async fn released_proxy_and_nodes_work_during_an_upgrade() {
-    let old = released_binary(Release::V0_4_0).await;
+    let old = released_binary(Release::V0_5_0).await;
     check_privileges_and_kills(&old, BINARY).await;
     check_privileges_and_kills(BINARY, &old).await;
 }
@@ -175,8 +175,6 @@ async fn wait_for_waiting_sessions(root: &mut SqlClient, count: usize) {
 }
 
 async fn check_privileges_and_kills(node_binary: &str, proxy_binary: &str) {
-    // With release 0.4.0 on either side, a copy of the session waits for the change too.
-    let has_copy = node_binary != proxy_binary;
     let (cluster, _certs) = start_version(node_binary, "alter-standalone", 3, "online").await;
     let proxy = cluster.start_proxy_of(proxy_binary).await;
     let primary = cluster.wait_for_primary(TIMEOUT).await;
@@ -213,7 +211,7 @@ async fn check_privileges_and_kills(node_binary: &str, proxy_binary: &str) {
         if let Some(node) = new_primary {
             cluster.switch_over(node).await;
             let mut root = cluster.node(node).root().await;
-            wait_for_waiting_sessions(&mut root, if has_copy { 2 } else { 1 }).await;
+            wait_for_waiting_sessions(&mut root, 1).await;
         }
         killer.run_all(&[&format!("{kill} {id}")]).await;
         let result = tokio::time::timeout(TIMEOUT, pending)
@@ -221,8 +219,8 @@ async fn check_privileges_and_kills(node_binary: &str, proxy_binary: &str) {
             .expect("the session has failed")
             .expect("the session has failed")
             .1;
-        let is_cancelled = match (kill, has_copy) {
-            ("KILL CONNECTION", false) => {
+        let is_cancelled = match kill {
+            "KILL CONNECTION" => {
                 matches!(&result, Err(SqlError::Unknown(text)) if text.contains(messages::TABLE_UNCHANGED))
             }
             _ => matches!(result, Err(SqlError::Server { code: 1317, .. })),

@@ -145,14 +145,13 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         wait_until_free(&state.host).await?;
         clean_up_clone_dirs(&state.host).await?;
         let isolated = TempCloneServerConfig::new(state);
-        let ([before, after], added) = self
+        let (executed, added) = self
             .copy_from_donor(&state.host, &isolated, permit, progress)
             .await?;
         self.recipient.on_copied(progress.log_bytes_at_copy_end());
         self.set_progress("verifying the cloned data");
         let cloned = state.host.sibling(CloneTempDir::Cloned);
-        let (accepted, copy_executed) = self.verify_clone(&cloned, &isolated, &added).await?;
-        let executed = before.executed_by_copy(&after, &copy_executed)?;
+        let accepted = self.verify_clone(&cloned, &isolated, &added).await?;
         let executed = executed.difference(&added);
         self.set_progress("replacing the data directory with the clone");
         // The copy has never been a primary, so its marker names no epoch.
@@ -168,14 +167,14 @@ impl<N: Net, H: Host> JobRunner<N, H> {
     }
 
     /// Starts mysqld on the copy and verifies it. It must start, have the node's accounts, contain
-    /// only accepted transactions, and be able to catch up from the log. Returns the accepted set
-    /// and the copy's `gtid_executed`, from which it removes the GTIDs that clients have `added` on the donor.
+    /// only accepted transactions, and be able to catch up from the log. Removes the GTIDs that clients
+    /// have `added` on the donor, and returns the accepted set.
     async fn verify_clone(
         &self,
         cloned: &H,
         isolated: &TempCloneServerConfig<N>,
         added: &GtidSet,
-    ) -> Result<(Arc<GtidSet>, GtidSet), JobError> {
+    ) -> Result<Arc<GtidSet>, JobError> {
         if !cloned.claim()? {
             return Err(CloneError::CopyLocked.into());
         }
@@ -222,7 +221,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         seek.map_err(CloneError::CannotCatchUp)?;
         // A copy whose server had to be killed is still usable.
         server.stop(signal).await?;
-        Ok((accepted, executed))
+        Ok(accepted)
     }
 }
 

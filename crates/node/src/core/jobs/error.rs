@@ -134,8 +134,6 @@ pub(crate) enum CloneError {
     FromDonor { donor: NodeId, cause: Box<JobError> },
     #[error("{}", error_chain(.0))]
     CannotKeepData(quorate_mysqld::RetainDatadirError),
-    #[error("the donor's role changed during the clone")]
-    DonorRoleChanged,
     #[error("the Raft leader revoked the clone permit")]
     PermitRevoked,
     #[error("the clone permit is no longer valid")]

@@ -90,11 +90,6 @@ impl StoredProgramCache {
         set_if_changed(&self.published, Arc::new(programs));
     }
 
-    pub(crate) fn forget(&self) {
-        self.state.lock().listing = None;
-        set_if_changed(&self.published, Arc::new(StoredPrograms::unlisted()));
-    }
-
     /// Returns a number that changes with the list during the lifetime of this process.
     pub(crate) fn version(&self) -> u64 {
         self.state.lock().version

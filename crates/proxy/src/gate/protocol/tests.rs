@@ -37,8 +37,6 @@ async fn messages_round_trip() {
     let mut replies = vec![
         GateHandshakeReply::Open { epoch: None },
         GateHandshakeReply::Open { epoch: Some(epoch) },
-        GateHandshakeReply::LegacyOpen { epoch: None },
-        GateHandshakeReply::LegacyOpen { epoch: Some(epoch) },
     ];
     for reason in ConnectionRejectionReason::ALL {
         let text = reason.label().to_owned();
@@ -77,22 +75,6 @@ async fn client_address_round_trips_for_every_purpose() {
             let read = GateHandshakeRequest::read(&mut &bytes[..]).await;
             assert_eq!(read.unwrap(), sent);
         }
-    }
-}
-
-#[tokio::test]
-async fn request_of_released_proxy_has_no_client_address() {
-    let mut bytes = Vec::new();
-    hello().write(&mut bytes).await.unwrap();
-    let expected = GateHandshakeRequest {
-        client: None,
-        enforces_hosts: false,
-        ..hello()
-    };
-    for body_length in [29, 30] {
-        bytes[5] = body_length;
-        let read = GateHandshakeRequest::read(&mut &bytes[..]).await;
-        assert_eq!(read.unwrap(), expected);
     }
 }
 

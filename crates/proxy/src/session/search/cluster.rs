@@ -230,7 +230,6 @@ impl CommitOutcomes for Cluster {
             ..TableAffectedRows::default()
         };
         let summary = TransactionChangeSummary {
-            is_strict: true,
             tables: vec![table],
             ..TransactionChangeSummary::default()
         };

@@ -185,10 +185,6 @@ impl SchemaChangeWorker {
             Ok(copy) => copy,
             Err(error) => return Ok(Err(error)),
         };
-        if let Err(error) = self.require_support(&copy) {
-            AlterTempSchemaSql::drop_all(session).await?;
-            return Ok(Err(error));
-        }
         change.made_with_extended_key = copy.has_extended_key();
         change.expected = Some(copy.expected_definitions().clone());
         change.made = !change.made_with_extended_key && !copy.involves_foreign_keys();

@@ -399,7 +399,6 @@ impl<'w> SchemaChangeJob<'w> {
     ) -> Result<(), SchemaChangeError> {
         let copier = &mut self.copier;
         copier.copy.prepare_lock(&mut copier.session).await?;
-        self.worker.require_support(&copier.copy)?;
         let mut killer = self.worker.session().await?;
         let result = run_under_lock(
             &mut self.copier,

@@ -24,14 +24,14 @@ const DONOR_UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl<N: Net, H: Host> JobRunner<N, H> {
     /// Runs `CLONE` on a scratch mysqld, which connects to the donor through the donor's gate.
-    /// Returns the donor's state before and after the copy, and the GTIDs that clients had added to its `gtid_purged`.
+    /// Returns the donor's `gtid_executed` before the copy, and the GTIDs that clients had added to its `gtid_purged`.
     pub(super) async fn copy_from_donor(
         &self,
         host: &H,
         isolated: &TempCloneServerConfig<N>,
         permit: GrantedClonePermit,
         progress: &CloneProgressCounter,
-    ) -> Result<([DonorReplicationState; 2], GtidSet), JobError> {
+    ) -> Result<(GtidSet, GtidSet), JobError> {
         self.set_progress("starting a temporary mysqld for the clone");
         let scratch = host.sibling(CloneTempDir::Scratch);
         scratch.create_datadir().await?;
@@ -61,7 +61,6 @@ impl<N: Net, H: Host> JobRunner<N, H> {
             host.sibling(CloneTempDir::Cloned),
         );
         let copy = async {
-            let started_at = Instant::now();
             let epoch = self.context.applied_state().epoch;
             let before = DonorReplicationState::query(&isolated.net, port, password).await?;
             let added = self.gtids_added_by_clients(permit.donor, epoch, &before.purged);
@@ -70,17 +69,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
                 session.set_global("collation_server", collation).await?;
             }
             session.clone_into(port, password, target.datadir()).await?;
-            // One failed query must not cost the complete copy.
-            let deadline =
-                Instant::now() + stall_timeout(DONOR_UNREACHABLE_TIMEOUT, started_at.elapsed());
-            loop {
-                match DonorReplicationState::query(&isolated.net, port, password).await {
-                    Err(_) if Instant::now() < deadline => {
-                        tokio::time::sleep(PROGRESS_POLL_INTERVAL).await
-                    }
-                    after => return Ok(([before, after?], added)),
-                }
-            }
+            Ok((before.executed, added))
         };
         let copied = tokio::select! {
             biased;

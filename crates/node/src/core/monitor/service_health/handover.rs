@@ -49,7 +49,7 @@ impl LeaderSituation<'_> {
     /// Returns a voter with a usable server, if the others can form a majority that commits without this node.
     ///
     /// A voter that answers heartbeats but sends no status report counts as usable, because the link that drops this
-    /// node's entries may drop the reports too. An older version does not count, because it would hide a hung disk.
+    /// node's entries may drop the reports too. A node that has not reported a sync does not count, because it may have a hung disk.
     fn successor_without_this_node(&self, view: &ClusterView) -> Option<NodeId> {
         let is_able = |node: &NodeView| {
             let is_known = node.role == Role::Down || node.service.disk_sync_us > 0;
@@ -80,7 +80,7 @@ impl LeaderSituation<'_> {
         let targets = self.view.successors(TakeoverPurpose::Handover);
         let syncs =
             targets.map(|(id, node)| (Duration::from_micros(node.service.disk_sync_us), *id));
-        // An older version reports no duration.
+        // A node reports no duration before its first sync.
         let (sync, id) = syncs.filter(|(sync, _)| !sync.is_zero()).min()?;
         (self.sync >= SLOW_SYNC.max(sync.saturating_mul(SLOW_FACTOR))).then_some(id)
     }
