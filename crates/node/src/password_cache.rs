@@ -15,8 +15,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_proxy::ProxyHandle;
-use quorate_types::Secret;
+use quorate_proxy::{KnownPassword, ProxyHandle};
+use quorate_types::{GtidSet, Secret};
 use quorate_wire::v1::passwords_client::PasswordsClient;
 use quorate_wire::v1::passwords_server::Passwords;
 use quorate_wire::v1::{AccountReply, AccountRequest, KnownPasswordsReply, KnownPasswordsRequest};
@@ -38,8 +38,10 @@ const SYNC_INTERVAL: Duration = Duration::from_secs(3);
 /// Timeout for a password request to another node. It is longer than the time that the node's
 /// mysqld has to respond.
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Interval between checks whether the cached passwords are still valid.
+/// The minimum interval between the starts of two passes that check whether the cached passwords are still valid.
 const REVALIDATE_INTERVAL: Duration = Duration::from_secs(60);
+/// The number of passwords that such a pass checks in each [`SYNC_INTERVAL`].
+const CHECKS_PER_SYNC: usize = 100;
 
 /// The gRPC service that gives other nodes the cached application passwords and the authentication
 /// data of accounts.
@@ -50,8 +52,8 @@ pub(crate) struct PasswordCacheService {
     /// The node's main runtime. Requests arrive on the Raft thread, which must not run a query for
     /// each login.
     runtime: Handle,
-    /// Random base for the version number of the password cache, so that versions differ after each
-    /// restart.
+    /// A version is the number of the last password sent, in its lower half. Its upper half is this random value,
+    /// which differs after each restart.
     first_version: u64,
 }
 
@@ -66,7 +68,7 @@ impl PasswordCacheService {
             proxy: proxy.clone(),
             accounts: accounts.clone(),
             runtime: Handle::current(),
-            first_version: (1 + u64::from(u32::from_le_bytes(random_bytes()))) << 16,
+            first_version: u64::from(u32::from_le_bytes(random_bytes()) | 1) << 32,
         }
     }
 
@@ -83,11 +85,14 @@ impl Passwords for PasswordCacheService {
         request: Request<KnownPasswordsRequest>,
     ) -> RpcResult<KnownPasswordsReply> {
         let client_version = require_node_caller(request)?.version;
-        let version = self.first_version + self.proxy.password_insert_count();
-        let known = match client_version == version {
-            true => Zeroizing::default(),
-            false => self.proxy.export_passwords(),
+        let is_own = (client_version ^ self.first_version) >> 32 == 0;
+        let last_sent = if is_own {
+            client_version - self.first_version
+        } else {
+            0
         };
+        let (known, last_sent) = self.proxy.export_passwords(last_sent);
+        let version = self.first_version + last_sent;
         let sealed = match known.is_empty() {
             true => Bytes::new(),
             false => self.seal(&known)?,
@@ -131,7 +136,7 @@ pub(crate) async fn sync_passwords(
     accounts: Arc<MysqlPasswordVerifier>,
 ) {
     let mut versions = BTreeMap::new();
-    let mut last_check = None;
+    let mut pass = RevalidationPass::start(&context);
     loop {
         let raft = context.raft_view();
         let members = raft.voters.iter().chain(&raft.learners).copied();
@@ -145,7 +150,6 @@ pub(crate) async fn sync_passwords(
                 RESPONSE_TIMEOUT,
                 client.known(KnownPasswordsRequest { version }),
             );
-            // The peer is down, or its version does not support this request.
             let Ok(Ok(reply)) = reply.await else {
                 continue;
             };
@@ -161,31 +165,55 @@ pub(crate) async fn sync_passwords(
             }
             versions.insert(node, reply.version);
         }
-        let learned = proxy.password_insert_count();
-        let is_due =
-            |(at, known): (Instant, u64)| known != learned || at.elapsed() > REVALIDATE_INTERVAL;
-        if last_check.is_none_or(is_due) {
-            last_check = Some((Instant::now(), learned));
-            forget_outdated(&context, &proxy, &accounts).await;
-        }
+        pass.advance(&context, &proxy, &accounts).await;
         sleep(SYNC_INTERVAL).await;
     }
 }
 
-/// Drops cached passwords that their accounts no longer have. It checks on the primary, because a
-/// replica may not have applied a password change yet.
-async fn forget_outdated(
-    context: &NodeContext,
-    proxy: &ProxyHandle,
-    accounts: &MysqlPasswordVerifier,
-) {
-    let Some(primary) = context.cluster_view().primary else {
-        return;
-    };
-    for (user, password) in proxy.passwords() {
-        if accounts.is_outdated(primary, &user, &password).await {
-            tracing::debug!(user, "dropping outdated cached password");
-            proxy.forget_password(&user, &password);
+/// Checks the cached passwords in their order, which includes each new one, and drops those that their accounts no
+/// longer have.
+struct RevalidationPass {
+    started_at: Instant,
+    accepted_at_start: Arc<GtidSet>,
+    last_checked: u64,
+}
+
+impl RevalidationPass {
+    fn start(context: &NodeContext) -> Self {
+        Self {
+            started_at: Instant::now(),
+            accepted_at_start: context.accepted(),
+            last_checked: 0,
+        }
+    }
+
+    /// Checks on the primary, because a replica may not have applied a password change yet.
+    async fn advance(
+        &mut self,
+        context: &NodeContext,
+        proxy: &ProxyHandle,
+        accounts: &MysqlPasswordVerifier,
+    ) {
+        let Some(primary) = context.cluster_view().primary else {
+            return;
+        };
+        let next = proxy.passwords_after(self.last_checked, CHECKS_PER_SYNC);
+        // No account can have changed in an idle cluster.
+        if next.is_empty()
+            && self.started_at.elapsed() > REVALIDATE_INTERVAL
+            && self.accepted_at_start != context.accepted()
+        {
+            *self = Self::start(context);
+        }
+        for KnownPassword { number, user, .. } in next {
+            self.last_checked = number;
+            // A new password often replaces another.
+            for password in proxy.passwords_of(&user) {
+                if accounts.is_outdated(primary, &user, &password).await {
+                    tracing::debug!(user, "dropping outdated cached password");
+                    proxy.forget_password(&user, &password);
+                }
+            }
         }
     }
 }

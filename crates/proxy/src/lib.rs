@@ -73,6 +73,7 @@ pub use gate::throttle::WriteThrottle;
 pub use gate::{Gate, GateHandle};
 pub use interruptions::{decode_cancelled, encode_cancelled};
 pub use login::FrontendConfig;
+pub use login::passwords::KnownPassword;
 pub use login::proxy_header::skip_proxy_header;
 pub use metrics::ProxyMetrics;
 pub use packets::disconnect::{reject_connection, unknown_outcome_error};

@@ -7,6 +7,7 @@
 mod administrator;
 pub(crate) mod attributes;
 pub(crate) mod authenticate;
+mod password_key;
 pub(crate) mod password_refusals;
 pub(crate) mod passwords;
 pub(crate) mod proxy_header;

@@ -99,6 +99,7 @@ pub(crate) fn account(capabilities: u32, proof_bytes: usize) -> ClientAccount {
         has_tls: false,
         connection_id: 1,
         snapshot: std::sync::OnceLock::new(),
+        password: std::sync::OnceLock::new(),
         peer: None,
         session: Arc::default(),
     }

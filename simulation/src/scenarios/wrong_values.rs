@@ -21,6 +21,8 @@ pub(super) fn replicas_compute_a_wrong_value(cluster: &mut Cluster) -> Result<()
             .all(|node| computed_value(cluster, *node).is_some())
     })?;
     let seen_by_client = computed_value(cluster, primary);
+    // If a power loss came before the engine's next sync, the primary would apply the statement like a replica.
+    cluster.run_for(seconds(2))?;
     cluster.verify(primary);
     cluster.run_until("both replicas are marked", seconds(10), |cluster| {
         let view = cluster.probe(primary).map(|probe| probe.view());

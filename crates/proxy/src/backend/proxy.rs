@@ -28,6 +28,7 @@ use crate::fresh::commit_tracker::ClientCommitTracker;
 use crate::gate::GateHandle;
 use crate::gate::protocol::RequestedSessionKind;
 use crate::login::FrontendConfig;
+use crate::login::passwords::KnownPassword;
 use crate::metrics::{PortMetrics, ProxyMetrics, SPLIT_PORT};
 use crate::session_directory::SessionConnection;
 use crate::standalone::STANDALONE;
@@ -160,16 +161,11 @@ impl ProxyHandle {
         self.migration.pinned.by_reason(&self.migration.passwords)
     }
 
-    /// Returns how many new client passwords this proxy has cached so far.
+    /// Serializes the next cached passwords after `number` for [`Self::import_passwords`]. Also returns the number to
+    /// pass next.
     #[must_use]
-    pub fn password_insert_count(&self) -> u64 {
-        *self.migration.passwords.subscribe_inserts().borrow()
-    }
-
-    /// Serializes the cached passwords in the format that [`Self::import_passwords`] accepts.
-    #[must_use]
-    pub fn export_passwords(&self) -> Zeroizing<Vec<u8>> {
-        self.migration.passwords.export()
+    pub fn export_passwords(&self, number: u64) -> (Zeroizing<Vec<u8>>, u64) {
+        self.migration.passwords.export(number)
     }
 
     /// Adds the passwords exported by another node's proxy to the cache.
@@ -177,10 +173,15 @@ impl ProxyHandle {
         self.migration.passwords.import(exported);
     }
 
-    /// Returns every cached client password with its user name.
+    /// Returns up to `limit` cached passwords whose numbers are above `number`, oldest first.
     #[must_use]
-    pub fn passwords(&self) -> Vec<(String, Secret)> {
-        self.migration.passwords.all_entries()
+    pub fn passwords_after(&self, number: u64, limit: usize) -> Vec<KnownPassword> {
+        self.migration.passwords.after(number, limit)
+    }
+
+    #[must_use]
+    pub fn passwords_of(&self, user: &str) -> Vec<Secret> {
+        self.migration.passwords.passwords_of(user)
     }
 
     /// Removes a password from the cache because the account no longer uses it.

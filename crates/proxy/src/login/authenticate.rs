@@ -22,7 +22,7 @@ use crate::AccountSnapshot;
 use crate::login::ClientHandshake;
 use crate::login::administrator::is_administrator;
 use crate::login::password_refusals::PasswordRefusals;
-use crate::login::passwords::{AuthChallengeResponse, PasswordCache};
+use crate::login::passwords::{AuthChallengeResponse, PasswordCache, SealedPassword};
 use crate::login::rsa_key::PUBLIC_KEY_REQUEST;
 use crate::login::socket_tls::{self, SECURE_TRANSPORT_REQUIRED};
 use crate::packets::error_packet;
@@ -53,6 +53,8 @@ pub(crate) struct ClientAccount {
     pub(crate) connection_id: u32,
     /// The account as it was first seen for this session. Every later login must find the same.
     pub(crate) snapshot: OnceLock<AccountSnapshot>,
+    /// The session's reference to its cached password, once that is known.
+    pub(crate) password: OnceLock<Arc<SealedPassword>>,
     /// The address from which the client connected.
     pub(crate) peer: Option<IpAddr>,
     pub(crate) session: Arc<SessionIdentity>,
@@ -73,6 +75,7 @@ impl ClientAccount {
             has_tls: handshake.has_tls,
             connection_id: greeting.connection_id,
             snapshot: OnceLock::new(),
+            password: OnceLock::new(),
             peer: handshake.peer,
             session,
         })
@@ -98,10 +101,21 @@ impl ClientAccount {
         self.proof.response.is_empty() || passwords.find(&self.login.user, &self.proof).is_some()
     }
 
+    /// Keeps the client's password for the rest of the session, if the cache has it.
+    pub(crate) fn keep_password(&self, passwords: &PasswordCache) {
+        if self.password.get().is_none()
+            && let Some(cached) = passwords.find_sealed(&self.login.user, &self.proof)
+        {
+            self.password.get_or_init(|| cached);
+        }
+    }
+
     /// Returns the secret that the client proved at its login. Another password of the account will not do, because the
     /// client may never have known it (A47).
     pub(crate) fn credential(&self, passwords: &PasswordCache) -> Option<Credential> {
-        let password = passwords.proven(&self.login.user, &self.proof);
+        self.keep_password(passwords);
+        let kept = self.password.get().and_then(|kept| passwords.open(kept));
+        let password = kept.or_else(|| passwords.proven(&self.login.user, &self.proof));
         let native = || self.native_digest(self.snapshot.get()?);
         password.map(Credential::Password).or_else(native)
     }

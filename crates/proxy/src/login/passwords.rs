@@ -1,7 +1,8 @@
 //! A cache of the passwords that clients sent through the proxy. Session migration needs them to
 //! log in to another server.
 
-use std::io::{PipeReader, PipeWriter, Read, Write};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 use quorate_mysql_wire::{Scramble, verify_auth_response};
@@ -9,154 +10,228 @@ use quorate_types::Secret;
 use tokio::sync::watch;
 use zeroize::Zeroizing;
 
+use crate::login::password_key::PasswordKey;
 use crate::login::rsa_key::LoginRsaKey;
 
 /// Maximum number of passwords cached per user name. An account can have two passwords, and
 /// accounts for different hosts can share a name.
 const MAX_PASSWORDS_PER_USER: usize = 4;
+const MAX_PASSWORDS: usize = 100_000;
 /// The longest password that mysqld accepts.
 const MAX_PASSWORD_BYTES: usize = 256;
 const MAX_USER_BYTES: usize = 255;
+/// The number of passwords in one export, which then stays far below gRPC's limit.
+const PASSWORDS_PER_EXPORT: usize = 2000;
 
-/// Caches client passwords. They are stored in a pipe, because pipe buffers are kernel memory and
-/// are never swapped out.
+/// Caches client passwords, which are numbered from 1 in the order of their arrival.
 #[derive(Default)]
 pub(crate) struct PasswordCache {
-    /// Created when the first password is stored. The lock is never held across an await.
-    pipe: Mutex<Option<PipeBackedPasswordStore>>,
-    /// The number of new passwords stored so far.
+    /// The lock is never held across an await.
+    entries: Mutex<CacheEntries>,
+    /// The number of the newest password.
     insert_count: watch::Sender<u64>,
     /// The key with which clients without TLS encrypt their passwords.
     pub(crate) login_key: LoginRsaKey,
 }
 
-/// The OS pipe whose buffer holds the serialized passwords.
-struct PipeBackedPasswordStore {
-    reader: PipeReader,
-    writer: PipeWriter,
-    /// The number of bytes currently in the pipe.
-    bytes: usize,
-    capacity: usize,
+/// An encrypted password. A session keeps its own, even after the cache has evicted it.
+#[derive(Debug)]
+pub(crate) struct SealedPassword {
+    number: u64,
+    user: String,
+    /// Emptied when the account no longer has the password.
+    sealed: Mutex<Vec<u8>>,
 }
 
-/// Serialized pairs of user name and password, newest first. Zeroed on drop.
-struct SerializedUserPasswords(Zeroizing<Vec<u8>>);
+/// A cached password in clear.
+#[derive(Debug)]
+pub struct KnownPassword {
+    pub number: u64,
+    pub user: String,
+    pub password: Secret,
+}
 
-impl PipeBackedPasswordStore {
-    fn new() -> std::io::Result<Self> {
-        let (reader, writer) = std::io::pipe()?;
-        Ok(Self {
-            // The capacity varies: Linux gives smaller pipes to a user who already has many.
-            capacity: rustix::pipe::fcntl_getpipe_size(&writer)?,
-            reader,
-            writer,
-            bytes: 0,
-        })
+#[derive(Default)]
+struct CacheEntries {
+    /// Created when the first password is stored.
+    key: Option<PasswordKey>,
+    by_number: BTreeMap<u64, Arc<SealedPassword>>,
+    /// Each user's passwords, with the most recently stored one first.
+    by_user: BTreeMap<String, Vec<Arc<SealedPassword>>>,
+}
+
+impl CacheEntries {
+    fn open(&mut self, entry: &SealedPassword) -> Option<Secret> {
+        self.key.as_mut()?.open(entry.number, &entry.sealed.lock())
+    }
+
+    fn find(
+        &mut self,
+        user: &str,
+        matches: impl Fn(&Secret) -> bool,
+    ) -> Option<Arc<SealedPassword>> {
+        let mut all = self.by_user.get(user)?.clone().into_iter();
+        all.find(|entry| self.open(entry).is_some_and(|password| matches(&password)))
+    }
+
+    fn seal(&mut self, number: u64, user: &str, password: &str) -> Option<Arc<SealedPassword>> {
+        if self.key.is_none() {
+            let generated = PasswordKey::generate().inspect_err(|error| {
+                tracing::warn!(%error, "failed to create the key that protects cached passwords; client \
+                     sessions will not survive a change of primary");
+            });
+            self.key = generated.ok();
+        }
+        let sealed = Mutex::new(self.key.as_mut()?.seal(number, password)?);
+        let user = user.to_owned();
+        Some(Arc::new(SealedPassword {
+            number,
+            user,
+            sealed,
+        }))
+    }
+
+    fn add(&mut self, entry: Arc<SealedPassword>) {
+        self.by_number.insert(entry.number, entry.clone());
+        let of_user = self.by_user.entry(entry.user.clone()).or_default();
+        of_user.insert(0, entry);
+    }
+
+    fn evict(&mut self, entry: &SealedPassword) {
+        self.by_number.remove(&entry.number);
+        let mut of_user = self.by_user.remove(&entry.user).unwrap_or_default();
+        of_user.retain(|other| other.number != entry.number);
+        if !of_user.is_empty() {
+            self.by_user.insert(entry.user.clone(), of_user);
+        }
+    }
+
+    /// Returns the entry that must go before `user` can get another one.
+    fn next_to_evict(&self, user: &str) -> Option<Arc<SealedPassword>> {
+        let of_user = self
+            .by_user
+            .get(user)
+            .and_then(|all| all.get(MAX_PASSWORDS_PER_USER - 1));
+        let oldest = self
+            .by_number
+            .values()
+            .next()
+            .filter(|_| self.by_number.len() >= MAX_PASSWORDS);
+        of_user.or(oldest).cloned()
     }
 }
 
 impl PasswordCache {
-    fn ensure_pipe(&self) {
-        let mut pipe = self.pipe.lock();
-        if pipe.is_none() {
-            let created = PipeBackedPasswordStore::new().inspect_err(|error| {
-                tracing::warn!(%error, "failed to create the pipe that caches passwords; client \
-                     sessions will not survive a change of primary");
-            });
-            *pipe = created.ok();
-        }
-    }
-
-    /// Reads all entries from the pipe, runs the closure on them, and writes back as many as fit.
-    fn with_entries<T>(&self, action: impl FnOnce(&mut SerializedUserPasswords) -> T) -> T {
-        let mut slot = self.pipe.lock();
-        let mut entries = SerializedUserPasswords(Zeroizing::new(Vec::new()));
-        let Some(pipe) = slot.as_mut() else {
-            return action(&mut entries);
-        };
-        entries.0.resize(pipe.bytes, 0);
-        let mut is_intact = pipe.reader.read_exact(&mut entries.0).is_ok();
-        let result = action(&mut entries);
-        entries.truncate(pipe.capacity);
-        is_intact &= pipe.writer.write_all(&entries.0).is_ok();
-        pipe.bytes = entries.0.len();
-        if !is_intact {
-            *slot = None;
-        }
-        result
-    }
-
     /// Stores a password that mysqld accepted for this user.
     pub(crate) fn insert(&self, user: &str, password: &str) {
-        if user.len() > MAX_USER_BYTES || password.len() > MAX_PASSWORD_BYTES {
-            return;
+        let mut entries = self.entries.lock();
+        if let Some(known) = entries.find(user, |known| known.expose() == password) {
+            entries.evict(&known);
+            return entries.add(known);
         }
-        self.ensure_pipe();
-        let is_new = self.with_entries(|entries| entries.push_front(user, password));
-        if is_new {
-            self.insert_count.send_modify(|count| *count += 1);
+        if let Some(oldest) = entries.next_to_evict(user) {
+            entries.evict(&oldest);
         }
+        self.add_new(&mut entries, user, password);
     }
 
-    /// Serializes all entries for another node.
-    pub(crate) fn export(&self) -> Zeroizing<Vec<u8>> {
-        self.with_entries(|entries| entries.0.clone())
-    }
-
-    /// Adds the entries that another node exported. Passwords that are already cached are not
-    /// refreshed.
-    pub(crate) fn import(&self, data: &[u8]) {
-        let imported = SerializedUserPasswords(Zeroizing::new(data.to_vec()));
-        let mut new: Vec<_> = imported.iter().collect();
-        self.with_entries(|cached| new.retain(|entry| cached.iter().all(|data| data != *entry)));
-        // Insert the newest entry last, so that it ends up first.
-        for (user, password) in new.into_iter().rev() {
-            self.insert(user, password);
+    fn add_new(&self, entries: &mut CacheEntries, user: &str, password: &str) {
+        let number = *self.insert_count.borrow() + 1;
+        if user.len() <= MAX_USER_BYTES
+            && password.len() <= MAX_PASSWORD_BYTES
+            && let Some(entry) = entries.seal(number, user, password)
+        {
+            entries.add(entry);
+            self.insert_count.send_replace(number);
         }
     }
 
-    /// Subscribes to the number of new passwords stored so far.
+    /// Returns up to `limit` passwords whose numbers are above `number`, oldest first.
+    pub(crate) fn after(&self, number: u64, limit: usize) -> Vec<KnownPassword> {
+        let mut entries = self.entries.lock();
+        let later = entries.by_number.range(number.saturating_add(1)..);
+        let later: Vec<_> = later.take(limit).map(|(_, entry)| entry.clone()).collect();
+        let open = |entry: Arc<SealedPassword>| {
+            Some(KnownPassword {
+                password: entries.open(&entry)?,
+                number: entry.number,
+                user: entry.user.clone(),
+            })
+        };
+        later.into_iter().filter_map(open).collect()
+    }
+
+    /// Serializes the next passwords after `number` for another node, newest first. Also returns the number to pass next.
+    pub(crate) fn export(&self, number: u64) -> (Zeroizing<Vec<u8>>, u64) {
+        let known = self.after(number, PASSWORDS_PER_EXPORT);
+        let sizes = known
+            .iter()
+            .map(|one| entry_bytes(&one.user, one.password.expose()));
+        // A reallocation would leave a copy of the passwords in freed memory.
+        let mut bytes = Zeroizing::new(Vec::with_capacity(sizes.sum()));
+        for one in known.iter().rev() {
+            put_entry(&mut bytes, &one.user, one.password.expose());
+        }
+        (bytes, known.last().map_or(number, |last| last.number))
+    }
+
+    /// Adds the passwords that another node exported. They evict nothing, or the nodes could pass
+    /// evicted passwords back and forth forever.
+    pub(crate) fn import(&self, mut exported: &[u8]) {
+        let mut imported = Vec::new();
+        while let Some((user, rest)) = read_field(exported)
+            && let Some((password, rest)) = read_field(rest)
+        {
+            imported.push((user, password));
+            exported = rest;
+        }
+        for (user, password) in imported.into_iter().rev() {
+            let mut entries = self.entries.lock();
+            if entries.next_to_evict(user).is_none()
+                && entries
+                    .find(user, |known| known.expose() == password)
+                    .is_none()
+            {
+                self.add_new(&mut entries, user, password);
+            }
+        }
+    }
+
+    /// Subscribes to the number of the newest password.
     pub(crate) fn subscribe_inserts(&self) -> watch::Receiver<u64> {
         self.insert_count.subscribe()
     }
 
-    /// Returns each user with the most recently stored password.
-    pub(crate) fn newest_per_user(&self) -> Vec<(String, Secret)> {
-        self.with_entries(|entries| {
-            let mut found: Vec<(String, Secret)> = Vec::new();
-            for (user, password) in entries.iter() {
-                if found.iter().all(|(seen, _)| seen != user) {
-                    found.push((user.to_owned(), Secret::new(password.to_owned())));
-                }
-            }
-            found
-        })
-    }
-
-    /// Returns all pairs of user and password, newest first.
-    pub(crate) fn all_entries(&self) -> Vec<(String, Secret)> {
-        self.with_entries(|entries| {
-            let secret = |text: &str| Secret::new(text.to_owned());
-            let pairs = entries.iter();
-            pairs
-                .map(|(user, password)| (user.to_owned(), secret(password)))
-                .collect()
-        })
-    }
-
+    /// Forgets a password that the account no longer has, also in the sessions that keep it.
     pub(crate) fn remove(&self, user: &str, password: &Secret) {
-        self.with_entries(|entries| entries.remove(user, password.expose()));
+        let mut entries = self.entries.lock();
+        if let Some(entry) = entries.find(user, |known| known == password) {
+            entry.sealed.lock().clear();
+            entries.evict(&entry);
+        }
     }
 
     pub(crate) fn has_user(&self, user: &str) -> bool {
-        !self.passwords_of(user).is_empty()
+        self.entries.lock().by_user.contains_key(user)
     }
 
     /// Returns the cached password that produced this challenge response, if any.
+    pub(crate) fn find_sealed(
+        &self,
+        user: &str,
+        proof: &AuthChallengeResponse,
+    ) -> Option<Arc<SealedPassword>> {
+        self.entries.lock().find(user, |known| proof.matches(known))
+    }
+
+    /// Returns `None` if the password has been removed.
+    pub(crate) fn open(&self, entry: &SealedPassword) -> Option<Secret> {
+        self.entries.lock().open(entry)
+    }
+
+    /// Like [`Self::find_sealed`], in clear.
     pub(crate) fn find(&self, user: &str, proof: &AuthChallengeResponse) -> Option<Secret> {
-        self.passwords_of(user)
-            .into_iter()
-            .find(|cached| proof.matches(cached))
+        self.open(&*self.find_sealed(user, proof)?)
     }
 
     /// Returns the only password with which a session may log in again: the one that its client
@@ -167,68 +242,10 @@ impl PasswordCache {
     }
 
     /// Returns the user's passwords, newest first.
-    fn passwords_of(&self, user: &str) -> Vec<Secret> {
-        self.with_entries(|entries| {
-            let cached = entries.iter().filter(|(name, _)| *name == user);
-            cached
-                .map(|(_, password)| Secret::new(password.to_owned()))
-                .collect()
-        })
-    }
-}
-
-impl SerializedUserPasswords {
-    fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
-        let mut rest = &self.0[..];
-        std::iter::from_fn(move || {
-            let (user, after) = read_field(rest)?;
-            let (password, after) = read_field(after)?;
-            rest = after;
-            Some((user, password))
-        })
-    }
-
-    /// Inserts the entry at the front, or moves it there. Returns whether it is new.
-    fn push_front(&mut self, user: &str, password: &str) -> bool {
-        let is_new = !self.iter().any(|entry| entry == (user, password));
-        // Allocate the full size up front: a reallocation would leave a copy of the passwords in
-        // freed memory.
-        let capacity = self.0.len() + entry_bytes(user, password);
-        let mut rebuilt = Zeroizing::new(Vec::with_capacity(capacity));
-        put_entry(&mut rebuilt, user, password);
-        let mut user_count = 1;
-        for (name, other) in self.iter().filter(|entry| *entry != (user, password)) {
-            if name == user {
-                user_count += 1;
-                if user_count > MAX_PASSWORDS_PER_USER {
-                    continue;
-                }
-            }
-            put_entry(&mut rebuilt, name, other);
-        }
-        self.0 = rebuilt;
-        is_new
-    }
-
-    fn remove(&mut self, user: &str, password: &str) {
-        let mut remaining = Zeroizing::new(Vec::with_capacity(self.0.len()));
-        for entry in self.iter().filter(|entry| *entry != (user, password)) {
-            put_entry(&mut remaining, entry.0, entry.1);
-        }
-        self.0 = remaining;
-    }
-
-    /// Drops the oldest entries until the rest fit in `capacity` bytes.
-    fn truncate(&mut self, capacity: usize) {
-        let mut end = 0;
-        for (user, password) in self.iter() {
-            let next = end + entry_bytes(user, password);
-            if next > capacity {
-                break;
-            }
-            end = next;
-        }
-        self.0.truncate(end);
+    pub(crate) fn passwords_of(&self, user: &str) -> Vec<Secret> {
+        let mut entries = self.entries.lock();
+        let all = entries.by_user.get(user).cloned().unwrap_or_default();
+        all.iter().filter_map(|entry| entries.open(entry)).collect()
     }
 }
 
@@ -303,13 +320,12 @@ mod tests {
             "old"
         );
         assert!(passwords.find("other", &proof("old")).is_none());
-        assert_eq!(passwords.newest_per_user().len(), 2);
         passwords.remove("app", &Secret::new("old".to_owned()));
         assert!(passwords.find("app", &proof("old")).is_none());
-        let all_entries = passwords.all_entries();
+        let all_entries = passwords.after(0, usize::MAX);
         let all_entries: Vec<_> = all_entries
             .iter()
-            .map(|(user, password)| (user.as_str(), password.expose()))
+            .map(|known| (known.user.as_str(), known.password.expose()))
             .collect();
         assert_eq!(all_entries, [("app", "new"), ("other", "else")]);
     }
@@ -325,7 +341,7 @@ mod tests {
         passwords.insert("app", "new");
         assert_eq!(proven(proof("old")), None);
         peer.insert("app", "old");
-        passwords.import(&peer.export());
+        passwords.import(&peer.export(0).0);
         assert_eq!(proven(proof("old")).as_deref(), Some("old"));
         assert_eq!(proven(proof("wrong")), None);
         assert_eq!(
@@ -338,40 +354,71 @@ mod tests {
     fn exports_and_imports_between_nodes() {
         let (one, two) = (PasswordCache::default(), PasswordCache::default());
         one.insert("app", "old");
-        two.import(&one.export());
+        two.import(&one.export(0).0);
         one.insert("app", "new");
         // Importing outdated entries must not displace a node's newest password.
-        let outdated = two.export();
-        two.import(&one.export());
+        let outdated = two.export(0).0;
+        two.import(&one.export(0).0);
         one.import(&outdated);
         for passwords in [&one, &two] {
             let newest = &passwords.passwords_of("app")[0];
             assert_eq!(newest.expose(), "new");
             assert!(passwords.find("app", &proof("old")).is_some());
         }
-        let complete = one.export();
+        let complete = one.export(0).0;
         for len in 0..complete.len() {
             PasswordCache::default().import(&complete[..len]);
         }
     }
 
     #[test]
-    fn evicts_oldest_entries() {
-        let passwords = PasswordCache::default();
-        for number in 0..2000 {
-            passwords.insert(&number.to_string(), &"x".repeat(100));
+    fn nodes_come_to_rest_with_many_accounts() {
+        let (one, two) = (PasswordCache::default(), PasswordCache::default());
+        for number in 0..10_000 {
+            // More passwords than a user name can have.
+            [&one, &two][number % 2].insert(&(number / 6).to_string(), &format!("{number:064}"));
         }
-        let all = passwords.newest_per_user();
-        assert!((30..2000).contains(&all.len()), "{}", all.len());
-        assert_eq!(all[0].0, "1999");
+        let mut cursors = [0; 2];
+        let mut exchange = || {
+            let (from_one, from_two) = (one.export(cursors[0]), two.export(cursors[1]));
+            one.import(&from_two.0);
+            two.import(&from_one.0);
+            cursors = [from_one.1, from_two.1];
+            from_one.0.len() + from_two.0.len()
+        };
+        assert!((0..10).any(|_| exchange() == 0));
+        assert_eq!(one.passwords_of("0").len(), MAX_PASSWORDS_PER_USER);
+    }
+
+    #[test]
+    fn session_keeps_an_evicted_password_but_not_a_removed_one() {
+        let passwords = PasswordCache::default();
         passwords.insert("app", "old");
-        assert!(passwords.find("app", &proof("old")).is_some());
+        let kept = passwords.find_sealed("app", &proof("old")).unwrap();
         for number in 0..MAX_PASSWORDS_PER_USER {
             passwords.insert("app", &number.to_string());
         }
         assert!(passwords.find("app", &proof("old")).is_none());
+        assert_eq!(passwords.open(&kept).unwrap().expose(), "old");
         // Storing a cached password again evicts nothing.
         passwords.insert("app", "2");
         assert_eq!(passwords.passwords_of("app").len(), MAX_PASSWORDS_PER_USER);
+
+        passwords.insert("app", "old");
+        let kept = passwords.find_sealed("app", &proof("old")).unwrap();
+        passwords.remove("app", &Secret::new("old".to_owned()));
+        assert!(passwords.open(&kept).is_none());
+    }
+
+    #[test]
+    fn evicts_oldest_password_when_full() {
+        let passwords = PasswordCache::default();
+        for number in 0..=MAX_PASSWORDS {
+            passwords.insert(&number.to_string(), "x");
+        }
+        assert_eq!(
+            ["0", "1"].map(|user| passwords.has_user(user)),
+            [false, true]
+        );
     }
 }

@@ -6,12 +6,12 @@
 //! accounts for other hosts are warmed only by their first client, for which the proxy supplies the
 //! cached password.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_mysql_wire::{ConnectError, ConnectOptions, Connection};
 use quorate_types::{NodeId, Secret, error_chain};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::backend::proxy::Proxy;
 use crate::gate::protocol::{LOOPBACK, RequestedSessionKind};
@@ -20,13 +20,22 @@ use crate::packets::frames::LOGIN_STEP_TIMEOUT;
 /// Delay before retrying accounts that could not be warmed. A lagging replica accepts a changed
 /// password only later.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// The number of attempts for one password. Some never succeed, such as those of accounts for other hosts.
+const MAX_ATTEMPTS: u32 = 6;
 /// Delay after a change, so that one round of logins covers several changes.
 const DEBOUNCE_DELAY: Duration = Duration::from_secs(1);
 const GATE_WAIT: Duration = Duration::from_secs(1);
 
+/// The progress of the warm-up of one replica. Passwords are identified by their numbers in the cache.
+#[derive(Default)]
+struct ReplicaWarmup {
+    last_tried: u64,
+    /// The passwords to retry, with the number of their failed attempts.
+    failed: BTreeMap<u64, u32>,
+}
+
 impl Proxy {
-    /// Logs in once to every healthy replica with each cached account. Repeats when a replica
-    /// returns or a new password is cached.
+    /// Logs in once to every healthy replica with each cached password, and again when a replica returns.
     pub(crate) async fn warm_auth_caches(&self) {
         // A standalone proxy cannot check whether a password is still valid.
         if !self.parts.frontend.keeps_sessions || self.is_standalone() {
@@ -34,17 +43,15 @@ impl Proxy {
         }
         let mut route = self.route.subscribe();
         let mut inserts = self.migration.passwords.subscribe_inserts();
-        // The pairs of replica and user that need no further attempt.
-        let mut finished = BTreeSet::new();
-        let mut is_complete = true;
+        let (mut replicas, mut retry_at) =
+            (BTreeMap::<NodeId, ReplicaWarmup>::new(), Instant::now());
         loop {
+            let has_failures = replicas.values().any(|warmup| !warmup.failed.is_empty());
             let changed = tokio::select! {
+                biased;
                 changed = route.changed() => changed,
-                () = sleep(RETRY_INTERVAL), if !is_complete => Ok(()),
-                changed = inserts.changed() => {
-                    finished.clear();
-                    changed
-                }
+                changed = inserts.changed() => changed,
+                () = sleep_until(retry_at), if has_failures => Ok(()),
             };
             if changed.is_err() {
                 return std::future::pending().await;
@@ -53,19 +60,36 @@ impl Proxy {
             inserts.mark_unchanged();
             let healthy = route.borrow_and_update().healthy_replicas.clone();
             // The mysqld of an unhealthy replica may restart, which empties its cache.
-            finished.retain(|(node, _)| healthy.contains(node));
-            is_complete = true;
-            for (user, password) in self.migration.passwords.newest_per_user() {
-                for node in &healthy {
-                    let entry = (*node, user.clone());
-                    if finished.contains(&entry) {
-                        continue;
-                    }
-                    match self.log_in_once(*node, &user, &password).await {
-                        true => _ = finished.insert(entry),
-                        false => is_complete = false,
-                    }
-                }
+            replicas.retain(|node, _| healthy.contains(node));
+            let must_retry = Instant::now() >= retry_at;
+            for node in healthy {
+                self.warm_replica(node, replicas.entry(node).or_default(), must_retry)
+                    .await;
+            }
+            if must_retry {
+                retry_at = Instant::now() + RETRY_INTERVAL;
+            }
+        }
+    }
+
+    async fn warm_replica(&self, node: NodeId, warmup: &mut ReplicaWarmup, must_retry: bool) {
+        let passwords = &self.migration.passwords;
+        let failed = must_retry.then(|| std::mem::take(&mut warmup.failed));
+        for (number, attempts) in failed.into_iter().flatten() {
+            if let Some(known) = passwords
+                .after(number - 1, 1)
+                .pop()
+                .filter(|known| known.number == number)
+                && !self.log_in_once(node, &known.user, &known.password).await
+                && attempts + 1 < MAX_ATTEMPTS
+            {
+                warmup.failed.insert(number, attempts + 1);
+            }
+        }
+        while let Some(known) = passwords.after(warmup.last_tried, 1).pop() {
+            warmup.last_tried = known.number;
+            if !self.log_in_once(node, &known.user, &known.password).await {
+                warmup.failed.insert(known.number, 1);
             }
         }
     }

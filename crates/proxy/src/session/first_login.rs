@@ -113,6 +113,7 @@ async fn complete(
         }
         AuthOutcome::Closed(_) => return Err(CloseReason::CLIENT_CLOSED),
     };
+    account.keep_password(&proxy.migration.passwords);
     relay.tracker.on_login(&account);
     if changed_server {
         relay.state_mut().on_migrated();

@@ -2,6 +2,7 @@
 //!
 //! A statement that is not recognized is never assumed to be harmless.
 
+mod budget;
 mod scanner;
 mod set;
 
@@ -189,6 +190,9 @@ pub(crate) struct StatementInfo {
 impl StatementInfo {
     /// Analyzes the SQL text of a command.
     pub(crate) fn analyze(text: &[u8], dialect: SqlDialect) -> Self {
+        if budget::is_exceeded(text, dialect) {
+            return Self::of_raw_text(text, SessionPinReason::LongStatement);
+        }
         let parts = split_statements(text, dialect);
         match parts.as_slice() {
             [] => Self::default(),
@@ -257,12 +261,16 @@ impl StatementInfo {
 
     /// Describes a query whose attributes cannot be parsed, from its whole payload.
     pub(crate) fn analyze_with_attributes(payload: &[u8]) -> Self {
-        let info = match raw_text::may_read_history(payload) {
-            true => Self::unknown_with_history(SessionPinReason::QueryAttributes),
-            false => Self::unknown(SessionPinReason::QueryAttributes),
+        Self::of_raw_text(payload, SessionPinReason::QueryAttributes)
+    }
+
+    fn of_raw_text(text: &[u8], pin_reason: SessionPinReason) -> Self {
+        let info = match raw_text::may_read_history(text) {
+            true => Self::unknown_with_history(pin_reason),
+            false => Self::unknown(pin_reason),
         };
         Self {
-            binlog_bypass: BinlogBypass::of_raw_text(payload),
+            binlog_bypass: BinlogBypass::of_raw_text(text),
             ..info
         }
     }
@@ -538,6 +546,9 @@ fn defines_program(text: &[u8], dialect: SqlDialect) -> bool {
 /// Returns the resource that a statement acquires or releases, if it has no other effect on the
 /// session.
 fn sole_resource_change(text: &[u8], dialect: SqlDialect) -> Option<LockOrTempTableChange> {
+    if text.len() > budget::MAX_TOKENS {
+        return None;
+    }
     let tokens: Vec<_> = SqlTokenizer::with_dialect(text, dialect).collect();
     let found = resource_change(&tokens)?;
     // The keyword that identifies the resource is not an additional effect.

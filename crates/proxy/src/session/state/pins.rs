@@ -10,6 +10,9 @@ use crate::StoredPrograms;
 use crate::sql::pin_reason::SessionPinReason;
 use crate::sql::resources::LockOrTempTableChange;
 
+/// The number of locks and temporary tables that are tracked. With more, a session stays pinned until its next reset.
+const MAX_RESOURCES: usize = 1024;
+
 /// The state of a session that cannot be recreated on another server.
 #[derive(Debug, Default)]
 pub(super) struct SessionPins {
@@ -149,6 +152,12 @@ impl SessionPins {
             _ => 0,
         };
         match change {
+            LockOrTempTableChange::Acquire(kind, _)
+                if kind != SessionPinReason::LockedTables
+                    && self.resources.len() >= MAX_RESOURCES =>
+            {
+                self.pin_unless_pinned(kind);
+            }
             LockOrTempTableChange::Acquire(kind, name) => {
                 let context = context(kind, &name);
                 *self.resources.entry((kind, name, context)).or_default() += 1;
@@ -177,5 +186,26 @@ impl SessionPins {
         (self.has_savepoint, self.has_transaction_options) = (false, false);
         self.resources.clear();
         self.late_programs = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn too_many_locks_pin_until_a_reset() {
+        let (mut pins, kind) = (SessionPins::default(), SessionPinReason::NamedLock);
+        for number in 0..10 * MAX_RESOURCES {
+            pins.track_resource(
+                LockOrTempTableChange::Acquire(kind, number.to_string().into()),
+                0,
+            );
+        }
+        assert_eq!(pins.resources.len(), MAX_RESOURCES);
+        pins.track_resource(LockOrTempTableChange::Release(kind, Vec::new()), 0);
+        assert_eq!(pins.lasting(), Some(kind));
+        pins.reset();
+        assert_eq!(pins.lasting(), None);
     }
 }

@@ -11,6 +11,8 @@ use crate::sql::session_setting::{ExpressionToken, SessionSetting, SetExpression
 /// Maximum length of the replay log. A session with more settings is using them as data, and is
 /// pinned.
 const MAX_SETTINGS: usize = 64;
+/// The same for the number of variables that these settings assign.
+const MAX_TARGETS: usize = 1024;
 /// Length above which the replay log is searched for values that were saved in variables and then
 /// restored.
 const COMPACTION_THRESHOLD: usize = 16;
@@ -115,6 +117,21 @@ impl SessionSettings {
         setting: SessionSetting,
         pins: &mut SessionPins,
     ) {
+        let settings = self
+            .replay_log
+            .iter()
+            .map(|one| &one.setting)
+            .chain([&setting]);
+        let targets: usize = settings.map(|setting| setting.targets.len()).sum();
+        // The pin lasts until a reset, so only what a reset keeps is still needed.
+        if (self.replay_log.len() > MAX_SETTINGS || targets > MAX_TARGETS)
+            && !survives_reset(&setting)
+        {
+            self.count += 1;
+            self.context_count += u64::from(affects_parsing(&setting));
+            self.min_replayable = self.count;
+            return pins.pin(SessionPinReason::TooManySettings);
+        }
         // Pools clear their variables again and again, which changes nothing after the first time.
         let is_cleared_again = |(name, value): (&Vec<u8>, &Option<SetExpression>)| {
             name.starts_with(b"@")
@@ -150,10 +167,12 @@ impl SessionSettings {
     /// Applies `COM_RESET_CONNECTION`. The default database and the role are kept, and everything
     /// else returns to the server's defaults.
     pub(super) fn reset(&mut self) {
-        let kept = ["database", "role"].map(SessionSetting::for_target);
         let before = std::mem::take(&mut self.replay_log);
         self.push(vec![COM_RESET_CONNECTION], SessionSetting::default());
-        for recorded in before.into_iter().filter(|one| kept.contains(&one.setting)) {
+        for recorded in before
+            .into_iter()
+            .filter(|one| survives_reset(&one.setting))
+        {
             self.push(recorded.payload, recorded.setting);
         }
     }
@@ -162,6 +181,12 @@ impl SessionSettings {
     pub(super) fn clear(&mut self) {
         self.replay_log.clear();
     }
+}
+
+fn survives_reset(setting: &SessionSetting) -> bool {
+    ["database", "role"]
+        .map(SessionSetting::for_target)
+        .contains(setting)
 }
 
 fn affects_parsing(setting: &SessionSetting) -> bool {
@@ -244,5 +269,34 @@ fn value_hash(
             let parts = parts.iter().map(hash_part);
             parts.for_each(|part| part.hash(hasher));
         }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pinned_session_records_only_what_a_reset_keeps() {
+        for (statements, variables) in [(15_000, 1), (100, 5_000)] {
+            let (mut settings, mut pins) = (SessionSettings::default(), SessionPins::default());
+            for statement in 0..statements {
+                let names = (0..variables).map(|variable| format!("@v{statement}_{variable}"));
+                let setting = SessionSetting {
+                    targets: names.map(|name| (name.into_bytes(), None)).collect(),
+                    ..SessionSetting::default()
+                };
+                settings.record(Vec::new(), setting, &mut pins);
+                settings.record(
+                    b"USE app".to_vec(),
+                    SessionSetting::for_target("database"),
+                    &mut pins,
+                );
+            }
+            assert_eq!(pins.lasting(), Some(SessionPinReason::TooManySettings));
+            assert!(settings.replay_log.len() <= MAX_SETTINGS + 2);
+            settings.reset();
+            assert_eq!(settings.commands_after(0).last().unwrap(), b"USE app");
+        }
     }
 }
