@@ -218,6 +218,8 @@ async fn ask_for_locked_server(
     };
     match timeout(WAIT_TIMEOUT, peer.locked_server(request)).await {
         Ok(Ok(reply)) => Ok(reply.into_inner().node.map(NodeId)),
+        // A node that waits to join has no clients.
+        Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => Ok(None),
         Ok(Err(status)) => Err(peer_error(node, &status)),
         Err(_) => Err(peer_error(node, &Status::deadline_exceeded("timed out"))),
     }

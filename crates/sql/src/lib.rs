@@ -23,7 +23,7 @@ mod token;
 pub use dialect::{ClientCharset, ServerVersion, SqlDialect};
 pub use kind::{DdlTarget, StatementKind};
 pub use lexer::SqlTokenizer;
-pub use lists::{split_at_commas, split_list, split_parenthesized, split_statements};
+pub use lists::{split_at_commas, split_list, split_parenthesized, split_statements, statements};
 pub use literals::without_literals;
 pub use quoting::{quote, quote_name, unquote};
 pub use system_schemas::{SYSTEM_SCHEMAS, is_system_schema};

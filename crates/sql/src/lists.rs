@@ -10,26 +10,32 @@ use crate::token::SqlToken;
 /// statement. The body of a stored program is split too, because only a parser can find its end.
 #[must_use]
 pub fn split_statements(text: &[u8], dialect: SqlDialect) -> Vec<&[u8]> {
+    statements(text, dialect).collect()
+}
+
+/// Like [`split_statements`], one statement at a time.
+pub fn statements(text: &[u8], dialect: SqlDialect) -> impl Iterator<Item = &[u8]> {
     // Fast path: nearly every command is a single statement, and needs no tokenizing here.
-    if !text.contains(&b';') {
-        return vec![text];
-    }
-    let mut found = Vec::new();
-    let (mut begin, mut is_empty) = (0, true);
-    for (span, token) in SqlTokenizer::with_dialect(text, dialect).with_spans() {
-        if token != SqlToken::Symbol(b';') {
-            is_empty = false;
-            continue;
+    let mut whole = Some(text).filter(|text| !text.contains(&b';'));
+    let tokens = || SqlTokenizer::with_dialect(text, dialect).with_spans();
+    let (mut tokens, mut begin) = (whole.is_none().then(tokens), 0);
+    std::iter::from_fn(move || {
+        let Some(tokens) = &mut tokens else {
+            return whole.take();
+        };
+        let mut is_empty = true;
+        for (span, token) in tokens {
+            if token != SqlToken::Symbol(b';') {
+                is_empty = false;
+                continue;
+            }
+            let start = std::mem::replace(&mut begin, span.end);
+            if !is_empty {
+                return Some(&text[start..span.start]);
+            }
         }
-        if !is_empty {
-            found.push(&text[begin..span.start]);
-        }
-        (begin, is_empty) = (span.end, true);
-    }
-    if !is_empty {
-        found.push(&text[begin..]);
-    }
-    found
+        (!is_empty).then(|| &text[begin..])
+    })
 }
 
 /// Splits text at the commas that are outside parentheses. Each item extends from its first token

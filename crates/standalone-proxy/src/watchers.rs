@@ -11,7 +11,7 @@ use quorate_net::Endpoint;
 use quorate_proxy::{ProxyPortService, StoredPrograms};
 use quorate_types::NodeId;
 use quorate_types::release::unsupported_peer_reason;
-use quorate_wire::v1::{LastExitRequest, ProxyHoldReply, ProxyUpdate, ProxyView};
+use quorate_wire::v1::{CancelledRequest, ProxyHoldReply, ProxyUpdate, ProxyView};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -173,8 +173,9 @@ async fn open(
         .boxed()
         .await?;
     let mut client = NodeClient::new(channel).max_decoding_message_size(usize::MAX);
-    // No message has the node's version, but this method came with the oldest supported release.
-    let probe = client.last_exit(LastExitRequest {}).await;
+    // No message has the node's version, but this method came with the oldest supported release. It
+    // rejects an empty request at once.
+    let probe = client.cancelled(CancelledRequest::default()).await;
     if probe.is_err_and(|status| status.code() == Code::Unimplemented) {
         return Err(WatchError::TooOld);
     }

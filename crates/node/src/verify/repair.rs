@@ -16,6 +16,7 @@ use super::results::{TableComparison, TableComparisonResult};
 use super::{ConsistencyChecker, with_listing_timeout};
 use crate::core::shared_state::data_marks::MarkKind;
 use crate::core::shared_state::warnings::WarningKind;
+use crate::history::json::HistoryEventKind;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The age from which a difference causes a clone. By then, all nodes have reported their marks of that comparison.
@@ -166,7 +167,9 @@ impl ConsistencyChecker {
                 let event = format!(
                     "node {node} is being cloned, because {table} differs from the primary's"
                 );
-                self.context.recent.record(event);
+                self.context
+                    .recent
+                    .record_as(HistoryEventKind::Warning, event);
             }
         }
         CloneRequest {

@@ -92,8 +92,9 @@ impl SessionStateEffect {
     /// Returns the reason why the command was not fully analyzed. Such a command may do anything: for example,
     /// it may set `pseudo_thread_id` and then write before any response could pin the session.
     pub(crate) fn unanalyzed_reason(&self) -> Option<SessionPinReason> {
-        const UNANALYZED: [SessionPinReason; 7] = [
+        const UNANALYZED: [SessionPinReason; 8] = [
             SessionPinReason::ExecutableComment,
+            SessionPinReason::LargeScript,
             SessionPinReason::LongStatement,
             SessionPinReason::MultiStatement,
             SessionPinReason::QueryAttributes,
@@ -191,7 +192,7 @@ impl StatementInfo {
     /// Analyzes the SQL text of a command.
     pub(crate) fn analyze(text: &[u8], dialect: SqlDialect) -> Self {
         if budget::is_exceeded(text, dialect) {
-            return Self::of_raw_text(text, SessionPinReason::LongStatement);
+            return budget::summarize(text, dialect);
         }
         let parts = split_statements(text, dialect);
         match parts.as_slice() {
@@ -261,17 +262,16 @@ impl StatementInfo {
 
     /// Describes a query whose attributes cannot be parsed, from its whole payload.
     pub(crate) fn analyze_with_attributes(payload: &[u8]) -> Self {
-        Self::of_raw_text(payload, SessionPinReason::QueryAttributes)
+        Self {
+            binlog_bypass: BinlogBypass::of_raw_text(payload),
+            ..Self::unknown_text(payload, SessionPinReason::QueryAttributes)
+        }
     }
 
-    fn of_raw_text(text: &[u8], pin_reason: SessionPinReason) -> Self {
-        let info = match raw_text::may_read_history(text) {
+    fn unknown_text(text: &[u8], pin_reason: SessionPinReason) -> Self {
+        match raw_text::may_read_history(text) {
             true => Self::unknown_with_history(pin_reason),
             false => Self::unknown(pin_reason),
-        };
-        Self {
-            binlog_bypass: BinlogBypass::of_raw_text(text),
-            ..info
         }
     }
 

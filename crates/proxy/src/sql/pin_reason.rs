@@ -63,6 +63,8 @@ pub(crate) enum SessionPinReason {
     /// A setting is too long to keep, or a statement that spans several packets may change session
     /// state.
     LongStatement,
+    /// A command was too large to analyze, and may have changed the default database or the roles, which survive a reset.
+    LargeScript,
     /// The text of a query is unavailable, because it follows query attributes.
     QueryAttributes,
     /// The client uses a character set in which a quote or backslash byte can be part of a
@@ -122,7 +124,7 @@ impl SessionPinReason {
             Self::UnknownStatement => "a statement that is not understood",
             Self::UnknownSet => "a SET that is not understood",
             Self::UnknownCommand => "a command that is not understood",
-            Self::LongStatement => "a long statement that is not understood",
+            Self::LongStatement | Self::LargeScript => "a long statement that is not understood",
             Self::QueryAttributes => "a query with attributes",
             Self::UnsupportedCharset => "a character set that is not understood",
             Self::PreparedSet => "a prepared SET",
@@ -167,7 +169,9 @@ impl SessionPinReason {
             Self::UnknownStatement => "the session ran a statement that the proxy cannot parse",
             Self::UnknownSet => "a SET statement cannot be replayed safely",
             Self::UnknownCommand => "the client sent a command that the proxy does not track",
-            Self::LongStatement => "a statement was too long for the proxy to parse",
+            Self::LongStatement | Self::LargeScript => {
+                "a statement was too long for the proxy to parse"
+            }
             Self::QueryAttributes => "a query had attributes that the proxy cannot parse",
             Self::UnsupportedCharset => "the proxy cannot parse the session's character set",
             Self::PreparedSet => "a prepared SET statement cannot be replayed",

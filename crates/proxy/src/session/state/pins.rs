@@ -18,6 +18,8 @@ const MAX_RESOURCES: usize = 1024;
 pub(super) struct SessionPins {
     /// Whether `COM_CHANGE_USER` switched the session to a different account.
     user_changed: bool,
+    /// Whether the session has been pinned for a reason that no reset ends.
+    has_run_large_script: bool,
     /// The reason why the session is pinned until its next reset, if any.
     until_reset: Option<SessionPinReason>,
     /// A reason that pins the session only until the next statement or transaction.
@@ -47,7 +49,11 @@ impl SessionPins {
             let is_harmless = self.late_programs.as_ref()?.borrow().are_all_harmless();
             (!is_harmless).then_some(SessionPinReason::UnlistedPrograms)
         };
+        let script = self
+            .has_run_large_script
+            .then_some(SessionPinReason::LargeScript);
         user.or(self.until_reset)
+            .or(script)
             .or(database)
             .or_else(resources)
             .or_else(programs)
@@ -90,11 +96,13 @@ impl SessionPins {
 
     /// Pins the session until its next reset, replacing an earlier reason.
     pub(super) fn pin(&mut self, reason: SessionPinReason) {
+        self.has_run_large_script |= reason == SessionPinReason::LargeScript;
         self.until_reset = Some(reason);
     }
 
     /// Pins the session until its next reset, keeping an earlier reason.
     pub(super) fn pin_unless_pinned(&mut self, reason: SessionPinReason) {
+        self.has_run_large_script |= reason == SessionPinReason::LargeScript;
         self.until_reset.get_or_insert(reason);
     }
 
@@ -207,5 +215,13 @@ mod tests {
         assert_eq!(pins.lasting(), Some(kind));
         pins.reset();
         assert_eq!(pins.lasting(), None);
+    }
+
+    #[test]
+    fn large_script_pins_beyond_a_reset() {
+        let mut pins = SessionPins::default();
+        pins.pin(SessionPinReason::LargeScript);
+        pins.reset();
+        assert_eq!(pins.lasting(), Some(SessionPinReason::LargeScript));
     }
 }
