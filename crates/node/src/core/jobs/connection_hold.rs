@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_proxy::{DrainStage, GateHandle, ProxyHandle, RoleWatch, STANDALONE};
-use quorate_types::{Epoch, NodeId};
+use quorate_types::{Epoch, NodeId, Role};
 use quorate_wire::v1::HoldRequest;
 use tokio::time::timeout;
 
@@ -20,9 +20,11 @@ const EXPECTED_PROMOTION_TIME: Duration = Duration::from_secs(3);
 
 /// How long each drain attempt pauses clients while it waits for running commands and transactions.
 const IDLE_WAIT: Duration = Duration::from_millis(50);
-/// A peer that takes this much longer than the requested wait is treated as partitioned or too
-/// slow.
+/// An attempt gives up on a peer that takes this much longer than the requested wait.
 const RESPONSE_GRACE: Duration = Duration::from_millis(25);
+/// The same for a peer that has been late before, because it is busy or far away. If that is not enough either, its
+/// clients stay paused until the drain ends.
+const SLOW_RESPONSE_GRACE: Duration = Duration::from_millis(250);
 
 /// Pauses and resumes client connections at this node's gate and proxy, and at the proxies of all
 /// other nodes.
@@ -72,9 +74,13 @@ impl ClientConnectionPauser {
         epoch: Epoch,
         is_last: bool,
         opaque_nodes: &mut BTreeSet<NodeId>,
+        slow_nodes: &mut BTreeSet<NodeId>,
     ) -> bool {
         let mut are_idle = true;
-        for (node, is_idle) in self.hold_and_ask(epoch, is_last, opaque_nodes).await {
+        for (node, is_idle) in self
+            .hold_and_ask(epoch, is_last, opaque_nodes, slow_nodes)
+            .await
+        {
             match is_idle {
                 Some(is_idle) => are_idle &= is_idle,
                 None => drop(opaque_nodes.insert(node)),
@@ -84,12 +90,14 @@ impl ClientConnectionPauser {
     }
 
     /// Makes one attempt of [`Self::hold_until_idle`] on this node and all peers that are not
-    /// `skipped`. Returns for each whether its sessions are idle, or `None` if that is unknown.
+    /// `skipped`. Returns for each whether its sessions are idle, or `None` if that is unknown. A peer
+    /// that is late for the first time counts as busy, and is added to `slow_nodes`.
     pub(crate) async fn hold_and_ask(
         &self,
         epoch: Epoch,
         is_last: bool,
         skipped: &BTreeSet<NodeId>,
+        slow_nodes: &mut BTreeSet<NodeId>,
     ) -> Vec<(NodeId, Option<bool>)> {
         self.hold(epoch);
         let wait = match is_last {
@@ -111,14 +119,28 @@ impl ClientConnectionPauser {
             .shared
             .proxy_holds
             .send(request, wait + RESPONSE_GRACE);
-        let peers = join_all(peers.map(|peer| async move {
-            let response = self.send_hold_request(peer, request);
-            let response = timeout(wait + RESPONSE_GRACE, response).await;
-            (peer, response.ok().flatten())
+        let peers = join_all(peers.map(|peer| {
+            let grace = match slow_nodes.contains(&peer) {
+                true => SLOW_RESPONSE_GRACE,
+                false => RESPONSE_GRACE,
+            };
+            let response = timeout(wait + grace, self.send_hold_request(peer, request));
+            async move { (peer, response.await) }
         }));
         let local_result = async { (local_node, self.proxy.wait_until_idle(wait, is_last).await) };
-        let (mut answers, local_result, are_proxies_idle) =
+        let (responses, local_result, are_proxies_idle) =
             tokio::join!(peers, local_result, proxies);
+        let view = self.context.cluster_view();
+        let is_up = |peer| {
+            view.nodes
+                .get(&peer)
+                .is_some_and(|node| node.role != Role::Down)
+        };
+        let mut late = |peer| (is_up(peer) && slow_nodes.insert(peer)).then_some(false);
+        let mut answers: Vec<_> = responses
+            .into_iter()
+            .map(|(peer, response)| (peer, response.unwrap_or_else(|_| late(peer))))
+            .collect();
         answers.extend([local_result, (STANDALONE, Some(are_proxies_idle))]);
         tracing::debug!(
             ?answers,

@@ -28,11 +28,12 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         let started_at = Instant::now();
         let deadline = started_at + self.context.config.timing.switchover_drain;
         let (mut opaque_nodes, mut is_server_idle) = (BTreeSet::new(), false);
+        let mut slow_nodes = BTreeSet::new();
         loop {
             let is_last = Instant::now() >= deadline;
             let are_idle = self
                 .connections
-                .hold_until_idle(epoch, is_last, &mut opaque_nodes)
+                .hold_until_idle(epoch, is_last, &mut opaque_nodes, &mut slow_nodes)
                 .await;
             let is_done = are_idle && (opaque_nodes.is_empty() || is_server_idle);
             if is_done || is_last {
@@ -62,6 +63,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
     /// Each attempt pauses clients only until the short transactions have finished. In between, all
     /// clients run, because the timeout is too long to keep new connections waiting.
     async fn drain_for_shutdown(&self, epoch: Epoch) -> bool {
+        let mut slow_nodes = BTreeSet::new();
         while self.connections.has_shutdown_time_left() {
             let view = self.context.cluster_view();
             let down = view
@@ -70,7 +72,10 @@ impl<N: Net, H: Host> JobRunner<N, H> {
                 .filter(|(_, node)| node.role == Role::Down);
             let down: BTreeSet<_> = down.map(|(id, _)| *id).collect();
             let paused_at = Instant::now();
-            let answers = self.connections.hold_and_ask(epoch, true, &down).await;
+            let answers = self
+                .connections
+                .hold_and_ask(epoch, true, &down, &mut slow_nodes)
+                .await;
             if answers.iter().all(|(_, is_idle)| *is_idle != Some(false)) {
                 return down.is_empty() && answers.iter().all(|(_, is_idle)| is_idle.is_some());
             }
