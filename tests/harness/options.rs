@@ -79,7 +79,7 @@ impl ClusterOptions {
         }
     }
 
-    /// Returns these options without a certificate for the application ports, which then only forward bytes.
+    /// Returns these options without a certificate for the application ports, so that no session migrates.
     #[must_use]
     pub fn pass_through(self) -> Self {
         Self {

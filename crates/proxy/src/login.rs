@@ -33,10 +33,10 @@ use crate::packets::frames::{
 };
 use crate::packets::greeting::{clear_compression_flags, set_session_id};
 use crate::packets::protocol::{CLIENT_SSL, MIGRATION_CAPABILITIES};
+use crate::packets::protocol_tracker::OPAQUE_CAPABILITIES;
 use crate::pump::{ForwardingStopReason, PumpHooks};
 
-/// How the proxy handles new client connections. By default it forwards all bytes without
-/// inspecting them.
+/// How the proxy handles new client connections.
 #[derive(Clone, Debug, Default)]
 pub struct FrontendConfig {
     /// The certificate with which the proxy terminates client TLS. If `None`, each mysqld
@@ -74,6 +74,12 @@ pub(crate) struct ClientHandshake {
 }
 
 impl ClientHandshake {
+    /// Returns whether TLS or compression hides the packets that follow.
+    pub(crate) fn is_opaque(&self) -> bool {
+        let flags = self.first_capabilities.unwrap_or_default();
+        !self.has_tls && flags & OPAQUE_CAPABILITIES != 0
+    }
+
     /// Adds capability flags to those that the client requested from the server.
     pub(crate) fn add_capabilities(&mut self, extra: u32) -> Result<()> {
         self.client_capabilities = capabilities(&self.login)?;
@@ -142,41 +148,6 @@ impl FrontendConfig {
         peer.filter(|_| !is_within(self.unread_balancers(), peer))
     }
 
-    /// Returns whether this client's handshake has to be inspected.
-    fn must_inspect(&self, client: &BoxIo) -> bool {
-        let may_have_balancer = match self.enforces_hosts {
-            true => !self.balancers.is_empty(),
-            false => is_within(&self.balancers, client.peer()),
-        };
-        self.tls.is_some() || may_have_balancer
-    }
-
-    /// Relays the greeting and the handshake response. Afterwards both streams yield plaintext,
-    /// unless mysqld terminates the client's TLS. Returns an exit reason if the session closed
-    /// during the handshake.
-    pub(crate) async fn relay_handshake(
-        &self,
-        client: &mut BoxIo,
-        server: &mut BoxIo,
-        hooks: &mut impl PumpHooks,
-    ) -> Result<Option<ForwardingStopReason>> {
-        if !self.must_inspect(client) {
-            return Ok(None);
-        }
-        let Some(greeting) = read_greeting(server).await else {
-            return Ok(Some(ForwardingStopReason::ServerClosed));
-        };
-        let relay = self.login_relay();
-        let handshake = relay.exchange_greeting(client, server, hooks, greeting, None);
-        let handshake = match handshake.await? {
-            Ok(handshake) => handshake,
-            Err(exit) => return Ok(Some(exit)),
-        };
-        write(server, &handshake.login).await?;
-        hooks.on_sent_to_server(&handshake.plaintext_login());
-        Ok(None)
-    }
-
     /// Returns the TLS configuration for connecting to a mysqld through its gate.
     pub(crate) fn backend_tls(&self) -> Option<ClientTls> {
         let (config, server_name) = self.tls.as_ref()?.backend_client_config();
@@ -187,10 +158,11 @@ impl FrontendConfig {
     }
 
     /// Returns a login relay with the proxy's certificate and load balancer networks.
-    pub(crate) fn login_relay(&self) -> LoginRelay<'_> {
+    pub(crate) fn login_relay(&self, session_id: u32) -> LoginRelay<'_> {
         LoginRelay {
             tls: self.tls.as_ref().map(TlsCertificateSource::Proxy),
             balancers: Some(self.unread_balancers()),
+            session_id: self.keeps_sessions.then_some(session_id),
         }
     }
 }
@@ -247,28 +219,25 @@ pub(crate) struct LoginRelay<'b> {
     /// The networks of load balancers. `None` at the gate, where a proxy has already handled the
     /// client's address.
     pub(crate) balancers: Option<&'b [IpNetwork]>,
+    /// The ID that a session that can migrate gets instead of the server's connection ID.
+    pub(crate) session_id: Option<u32>,
 }
 
 impl LoginRelay<'_> {
     /// Forwards the server's greeting and reads the client's handshake response. Returns an exit
     /// reason if the session closes first.
-    ///
-    /// `proxy_session_id` is set for sessions that can migrate. The client sees it instead of the
-    /// server's connection ID, and [`MIGRATION_CAPABILITIES`] is added to its TLS request. The server only
-    /// enables those capabilities if the handshake response requests them too.
     pub(crate) async fn exchange_greeting(
         &self,
         client: &mut BoxIo,
         server: &mut BoxIo,
         hooks: &mut impl PumpHooks,
         greeting: Vec<u8>,
-        proxy_session_id: Option<u32>,
     ) -> Result<std::result::Result<ClientHandshake, ForwardingStopReason>> {
         let mut client_greeting = greeting.clone();
         if self.tls.is_some() {
             clear_compression_flags(&mut client_greeting);
         }
-        if let Some(id) = proxy_session_id {
+        if let Some(id) = self.session_id {
             set_session_id(&mut client_greeting, id);
         }
         write(client, &client_greeting).await?;
@@ -286,8 +255,11 @@ impl LoginRelay<'_> {
         {
             // This packet is only the TLS request. The full handshake response follows inside TLS,
             // but mysqld uses the capabilities given here.
-            let requested =
-                capabilities(&login)? | proxy_session_id.map_or(0, |_| MIGRATION_CAPABILITIES);
+            let added = match tls {
+                TlsCertificateSource::Proxy(_) => MIGRATION_CAPABILITIES,
+                TlsCertificateSource::Mysqld(_) => 0,
+            };
+            let requested = capabilities(&login)? | added;
             login[HEADER_BYTES..][..4].copy_from_slice(&requested.to_le_bytes());
             if !poll_fn(|cx| hooks.poll_may_forward(cx)).await {
                 return Ok(Err(ForwardingStopReason::Denied));

@@ -1,5 +1,5 @@
 //! The main loop of a client session, which survives a failover or switchover by migrating to
-//! another server.
+//! another server, unless it is pinned. Without session migration, every session is pinned.
 //!
 //! A command takes this path:
 //!
@@ -29,7 +29,7 @@ mod fingerprint;
 mod first_login;
 mod kill;
 mod migration;
-mod pass_through;
+mod opaque;
 mod pause;
 mod pre_steps;
 mod reads;
@@ -64,11 +64,11 @@ use crate::packets::frames::HEADER_BYTES;
 use crate::packets::protocol::COM_BINLOG_DUMP;
 use crate::pump::ForwardingStopReason;
 use crate::rare_event::rare_event;
-pub(crate) use drain::{Departure, not_executed_message, refusal_message, rolled_back_message};
-use drain::{SessionActivity, SessionDrain};
+pub(crate) use drain::refusal_message;
+use drain::{Departure, SessionActivity, SessionDrain, not_executed_message};
 use error::{CloseReason, Interrupt, MigrationError};
+use first_login::FirstLogin;
 use migration::Migration;
-pub(crate) use pass_through::PassThroughActivity;
 use reads::ReadRouter;
 use refusal::{reject_unsent, report_cancellation, respond_in_lost_transaction};
 use relay::SessionRelay;
@@ -101,7 +101,8 @@ pub(crate) async fn serve_session(
         reason = wait_for_login_deadline(proxy) => Err(reason),
     };
     let reason = match login {
-        Ok(account) => ClientSession::new(&mut relay, &account).run().await,
+        Ok(FirstLogin::Complete(account)) => ClientSession::new(&mut relay, &account).run().await,
+        Ok(FirstLogin::Opaque(login)) => Box::pin(opaque::forward(&mut relay, &login)).await,
         Err(CloseReason::ServerLost) => {
             CloseReason::WithError(port.server_lost_error().0, LOGIN_LOST.to_owned())
         }

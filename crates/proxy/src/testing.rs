@@ -8,9 +8,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use crate::packets::frames::read_frame;
+use crate::packets::protocol::{COM_PING, COM_QUERY};
 use futures_util::future::{BoxFuture, FutureExt, ready};
 use parking_lot::Mutex;
 use quorate_mysql_wire::HandshakeResponse;
+use quorate_mysql_wire::{CACHING_SHA2, ServerGreeting};
 use quorate_net::{
     ApplicationPortTls, BindAddress, BoxIo, Endpoint, Listener, Net, TlsInterceptor,
 };
@@ -614,14 +617,39 @@ async fn start_node(
     }
 }
 
+/// The end of a login packet for the user `app`, with no password and no attributes.
+pub(crate) const APP: &[u8] = b"app\0\0";
+pub(crate) const OK: &[u8] = &[0, 0, 0, 2, 0, 0, 0];
+
+/// Serves a session that echoes and records all bytes. Only a login with [`APP`], and the proxy's own commands after it,
+/// get an OK instead.
 async fn echo(mut io: BoxIo, id: NodeId, received: Arc<Mutex<Vec<u8>>>) {
-    io.write_all(&packet(0, &[10, id.0 as u8])).await.unwrap();
-    let mut buffer = [0; 4096];
+    let greeting = ServerGreeting {
+        version: "8.4.0".to_owned(),
+        connection_id: id.0 as u32,
+        capabilities: u32::MAX,
+        scramble: [1; 20],
+        plugin: CACHING_SHA2.to_owned(),
+    };
+    let _ = io.write_all(&packet(0, &greeting.to_payload())).await;
+    let (mut buffer, mut has_logged_in) = ([0; 4096], false);
     while let Ok(count @ 1..) = io.read(&mut buffer).await {
-        received.lock().extend_from_slice(&buffer[..count]);
+        let mut bytes = &buffer[..count];
         // Let other tasks run before responding, as a real server's latency would.
         tokio::task::yield_now().await;
-        let _ = io.write_all(&buffer[..count]).await;
+        let is_login = bytes.windows(APP.len()).any(|part| part == APP);
+        has_logged_in |= is_login;
+        let is_own_command = has_logged_in
+            && matches!(bytes.get(HEADER_BYTES), Some(&(COM_QUERY | COM_PING)))
+            && !bytes.ends_with(b"SELECT 1");
+        if is_login || is_own_command {
+            while let Ok(Some(frame)) = read_frame(&mut bytes).await {
+                let _ = io.write_all(&packet(frame[3] + 1, OK)).await;
+            }
+        } else {
+            received.lock().extend_from_slice(bytes);
+            let _ = io.write_all(bytes).await;
+        }
     }
 }
 
@@ -631,9 +659,9 @@ pub(crate) struct TestClient(pub(crate) BoxIo);
 impl TestClient {
     /// Reads the greeting and returns the ID of the node whose server sent it.
     pub(crate) async fn read_greeting_node(&mut self) -> u64 {
-        let greeting = self.read(6).await;
-        assert_eq!(greeting[..5], [2, 0, 0, 0, 10]);
-        greeting[5].into()
+        let mut greeting = read_frame(&mut self.0).await.unwrap().unwrap();
+        let greeting = ServerGreeting::parse(&greeting.split_off(HEADER_BYTES).into());
+        greeting.unwrap().connection_id.into()
     }
 
     pub(crate) async fn read(&mut self, count: usize) -> Vec<u8> {

@@ -46,9 +46,9 @@ pub(crate) struct SharedSessionMigrationState {
 }
 
 impl SharedSessionMigrationState {
-    pub(crate) fn new(node: NodeId) -> Self {
+    pub(crate) fn new(node: NodeId, keeps_passwords: bool) -> Self {
         Self {
-            passwords: PasswordCache::default(),
+            passwords: PasswordCache::new(keeps_passwords),
             password_refusals: PasswordRefusals::default(),
             needs_socket_tls: AtomicBool::new(false),
             pinned: PinnedSessions::default(),

@@ -155,7 +155,7 @@ impl ProxyHandle {
     }
 
     /// Returns the number of read-write sessions that a switchover would close, by the reason that
-    /// pins them to the primary. The map is empty if session migration is disabled.
+    /// pins them to the primary.
     #[must_use]
     pub fn pinned_sessions(&self) -> BTreeMap<String, u64> {
         self.migration.pinned.by_reason(&self.migration.passwords)
@@ -238,7 +238,10 @@ impl Proxy {
             parts.settings.max_lag_transactions,
         );
         let (switchover_pause, drain) = (SwitchoverPause::default(), PortDrain::default());
-        let migration = Arc::new(SharedSessionMigrationState::new(parts.node));
+        let migration = Arc::new(SharedSessionMigrationState::new(
+            parts.node,
+            parts.frontend.keeps_sessions,
+        ));
         let lock_holders = LockHolders::default();
         let proxy = Self {
             route: watch::Sender::new(route),

@@ -62,7 +62,6 @@ impl ReadBalancer {
         &self,
         role: &dyn ClusterWatch,
         commit_tracker: &Arc<ClientCommitTracker>,
-        is_parsed: bool,
     ) -> Option<Arc<SessionReadFreshness>> {
         let new_coordinator =
             |source| Arc::new(ReplicaCatchUpWaiter::new(source, commit_tracker.clone()));
@@ -70,7 +69,7 @@ impl ReadBalancer {
             .fresh
             .get_or_init(|| role.fresh_reads().map(new_coordinator));
         let coordinator = coordinator.clone()?;
-        Some(Arc::new(SessionReadFreshness::new(coordinator, is_parsed)))
+        Some(Arc::new(SessionReadFreshness::new(coordinator)))
     }
 
     /// Reserves a slot on the node that `choose` returns. Choosing and counting happen under one

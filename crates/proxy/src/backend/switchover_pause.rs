@@ -66,14 +66,14 @@ pub(crate) struct SwitchoverPause {
     request: watch::Sender<Option<ConnectionPauseRequest>>,
     sessions: Arc<BusySessions>,
     read_only_sessions: Arc<BusySessions>,
-    /// The number of pass-through sessions, whose activity the proxy may be unable to track.
+    /// The number of sessions whose packets the proxy cannot read.
     opaque_count: Arc<AtomicUsize>,
 }
 
-/// A guard that counts a pass-through session, whose activity only the server knows.
-pub(crate) struct PassThroughSessionGuard(Arc<AtomicUsize>);
+/// A guard that counts an opaque session, whose activity only the server knows.
+pub(crate) struct OpaqueSessionGuard(Arc<AtomicUsize>);
 
-impl Drop for PassThroughSessionGuard {
+impl Drop for OpaqueSessionGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::SeqCst);
     }
@@ -103,14 +103,13 @@ impl SwitchoverPause {
         self.read_only_sessions.track_session()
     }
 
-    pub(crate) fn track_opaque_session(&self) -> PassThroughSessionGuard {
+    pub(crate) fn track_opaque_session(&self) -> OpaqueSessionGuard {
         self.opaque_count.fetch_add(1, Ordering::SeqCst);
-        PassThroughSessionGuard(self.opaque_count.clone())
+        OpaqueSessionGuard(self.opaque_count.clone())
     }
 
     /// Waits up to `within` for all sessions to become idle, and returns whether they did. Returns
-    /// `None` if there are pass-through sessions, whose activity is unknown. A shutdown pauses those
-    /// that are not encrypted, so it first waits for them, and gets `Some(false)` if one stays busy.
+    /// `None` if there are opaque sessions, whose activity is unknown, and all others are idle.
     ///
     /// With `skip_long_running`, returns false early once the only busy sessions are those that
     /// have been busy since the first pause request.
@@ -120,18 +119,14 @@ impl SwitchoverPause {
         skip_long_running: bool,
     ) -> Option<bool> {
         let sessions = &self.sessions;
-        let has_opaque = || self.opaque_count.load(Ordering::SeqCst) > 0;
         let is_shutdown = self.shutdown_epoch().is_some();
-        if has_opaque() && !is_shutdown {
-            return None;
-        }
         let reads = &self.read_only_sessions;
         let idle = async {
             sessions.wait_until_idle(skip_long_running).await
                 && (!is_shutdown || reads.wait_until_idle(skip_long_running).await)
         };
         let is_idle = timeout(within, idle).await.unwrap_or(false);
-        (!is_idle || !has_opaque()).then_some(is_idle)
+        (!is_idle || self.opaque_count.load(Ordering::SeqCst) == 0).then_some(is_idle)
     }
 
     /// Returns the epoch of the last pause request, if its primary's node shuts down. Unlike the

@@ -59,21 +59,26 @@ enum WaitEnd {
 }
 
 impl SessionReadFreshness {
-    /// Unless a level is chosen, a session that is not parsed waits only at its login. It may hold a lock that blocks
-    /// its replica, as a dump does, and would then wait for itself.
-    pub(crate) fn new(coordinator: Arc<ReplicaCatchUpWaiter>, is_parsed: bool) -> Self {
+    pub(crate) fn new(coordinator: Arc<ReplicaCatchUpWaiter>) -> Self {
         let configured = coordinator.source.configured_freshness();
         Self {
             coordinator,
-            must_wait: AtomicBool::new(
-                configured.map_or(is_parsed, ReadFreshness::needs_read_index),
-            ),
+            must_wait: AtomicBool::new(configured.is_none_or(ReadFreshness::needs_read_index)),
             requested: Mutex::new(Ok(configured.unwrap_or(ReadFreshness::LINEARIZABLE))),
             timeout_error: Mutex::default(),
             has_read: AtomicBool::new(false),
             skips_waits: AtomicBool::new(false),
             may_have_snapshot: AtomicBool::new(false),
             has_snapshot: AtomicBool::new(false),
+        }
+    }
+
+    /// Makes a session whose statements are unreadable wait only at its login, unless a level is chosen. It may hold a
+    /// lock that blocks its replica, as a dump does, and would then wait for itself.
+    pub(crate) fn mark_opaque(&self, login: &[u8]) {
+        if self.coordinator.source.configured_freshness().is_none() {
+            self.must_wait.store(false, Ordering::Release);
+            self.apply_login(login);
         }
     }
 

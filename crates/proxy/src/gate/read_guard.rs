@@ -20,14 +20,12 @@ use tokio::io::AsyncWriteExt;
 use crate::MysqldSessionControl;
 use crate::login::{LoginRelay, TlsCertificateSource, read_greeting};
 use crate::packets::frames::HEADER_BYTES;
+use crate::packets::protocol::CLIENT_PROTOCOL_41;
 use crate::packets::response::split_at_nul;
 use crate::pump::{ForwardingStopReason, PumpHooks};
 use access_mode::AccessModeGuard;
 use commands::ReadOnlySession;
 use relay::PacketRelay;
-
-/// Without this capability, mysqld's responses have another format.
-const CLIENT_PROTOCOL_41: u32 = 1 << 9;
 
 /// Serves a read-only session until it closes. Must be called before the client has received any
 /// bytes from mysqld.
@@ -53,11 +51,12 @@ async fn log_in(
     let relay = LoginRelay {
         tls: Some(TlsCertificateSource::Mysqld(sessions)),
         balancers: None,
+        session_id: None,
     };
     let Some(greeting) = read_greeting(server).await else {
         return Ok(ForwardingStopReason::ServerClosed);
     };
-    let handshake = relay.exchange_greeting(client, server, hooks, greeting, None);
+    let handshake = relay.exchange_greeting(client, server, hooks, greeting);
     let handshake = match handshake.await? {
         Ok(handshake) => handshake,
         Err(exit) => return Ok(exit),

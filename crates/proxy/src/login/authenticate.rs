@@ -293,7 +293,11 @@ impl<W: PumpHooks, O: Future<Output = ()>> AuthRelay<'_, W, O> {
                     let Some(reply) = prompt_client(self.client, self.hooks, &frame).await? else {
                         return Ok(AuthOutcome::Closed(ForwardingStopReason::ClientClosed));
                     };
-                    if is_sha2 && !has_tls && self.take_password(&reply, &mut login).await? {
+                    if is_sha2
+                        && !has_tls
+                        && self.passwords.is_enabled()
+                        && self.take_password(&reply, &mut login).await?
+                    {
                         if !is_fast_ok {
                             self.send_password(reply_sequence, &login).await?;
                         }
@@ -314,8 +318,9 @@ impl<W: PumpHooks, O: Future<Output = ()>> AuthRelay<'_, W, O> {
     fn must_request_password(&self, account: &ClientAccount) -> bool {
         let would_refuse =
             |all: &PasswordRefusals| all.would_refuse(&account.login, account.is_on_socket());
-        (account.can_send_password()
-            || self.is_standalone && !self.refusals.is_some_and(would_refuse))
+        self.passwords.is_enabled()
+            && (account.can_send_password()
+                || self.is_standalone && !self.refusals.is_some_and(would_refuse))
             && !account.is_password_known(self.passwords)
     }
 

@@ -32,6 +32,8 @@ pub(crate) struct PasswordCache {
     insert_count: watch::Sender<u64>,
     /// The key with which clients without TLS encrypt their passwords.
     pub(crate) login_key: LoginRsaKey,
+    /// Whether the cache stays empty, because sessions do not migrate.
+    is_disabled: bool,
 }
 
 /// An encrypted password. A session keeps its own, even after the cache has evicted it.
@@ -122,6 +124,17 @@ impl CacheEntries {
 }
 
 impl PasswordCache {
+    pub(crate) fn new(is_enabled: bool) -> Self {
+        Self {
+            is_disabled: !is_enabled,
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn is_enabled(&self) -> bool {
+        !self.is_disabled
+    }
+
     /// Stores a password that mysqld accepted for this user.
     pub(crate) fn insert(&self, user: &str, password: &str) {
         let mut entries = self.entries.lock();
@@ -137,7 +150,8 @@ impl PasswordCache {
 
     fn add_new(&self, entries: &mut CacheEntries, user: &str, password: &str) {
         let number = *self.insert_count.borrow() + 1;
-        if user.len() <= MAX_USER_BYTES
+        if self.is_enabled()
+            && user.len() <= MAX_USER_BYTES
             && password.len() <= MAX_PASSWORD_BYTES
             && let Some(entry) = entries.seal(number, user, password)
         {
@@ -283,6 +297,13 @@ impl AuthChallengeResponse {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn disabled_cache_keeps_nothing() {
+        let passwords = PasswordCache::new(false);
+        passwords.insert("app", "secret");
+        assert!(!passwords.has_user("app"));
+    }
 
     /// The `caching_sha2_password` response for the password `old` and a scramble of 20 bytes with
     /// value 7.

@@ -32,12 +32,7 @@ const APP: &[u8] = b"app\0\0\0";
 struct RelayFixture {
     client: DuplexStream,
     server: DuplexStream,
-    port: tokio::task::JoinHandle<(
-        Result<Option<ForwardingStopReason>>,
-        BoxIo,
-        BoxIo,
-        ProtocolTracker,
-    )>,
+    port: tokio::task::JoinHandle<(Result<()>, BoxIo, BoxIo, ProtocolTracker)>,
 }
 
 fn start_relay(tls: Option<ApplicationPortTls>, balancers: &str) -> RelayFixture {
@@ -53,9 +48,15 @@ fn start_relay(tls: Option<ApplicationPortTls>, balancers: &str) -> RelayFixture
     let port = tokio::spawn(async move {
         let mut near = BoxIo::from_peer(near, "10.0.0.2".parse().unwrap());
         let (mut far, mut hooks) = (BoxIo::new(far), TrackingHooks::default());
-        let exit = config
-            .relay_handshake(&mut near, &mut far, &mut hooks)
-            .await;
+        let exit = async {
+            let (relay, greeting) = (config.login_relay(1), read_greeting(&mut far).await);
+            let exchange =
+                relay.exchange_greeting(&mut near, &mut far, &mut hooks, greeting.unwrap());
+            let handshake = exchange.await?.expect("the client stays");
+            hooks.on_sent_to_server(&handshake.plaintext_login());
+            write(&mut far, &handshake.login).await
+        };
+        let exit = exit.await;
         (exit, near, far, hooks.0)
     });
     RelayFixture {
@@ -74,7 +75,10 @@ async fn terminates_client_tls_and_reencrypts_to_server() {
         let mut io = fixture.server;
         write(&mut io, &greeting()).await.unwrap();
         let first = read_frame(&mut io).await.unwrap().unwrap();
-        assert_eq!(first, login_packet(1, CAPABILITIES, b""));
+        assert_eq!(
+            first,
+            login_packet(1, CAPABILITIES | MIGRATION_CAPABILITIES, b"")
+        );
         let mut io = mysqld.accept(io).await.unwrap();
         let login = read_frame(&mut io).await.unwrap().unwrap();
         write(&mut io, &packet(3, &[0, 0, 0, 2, 0, 0, 0]))
@@ -100,7 +104,7 @@ async fn terminates_client_tls_and_reencrypts_to_server() {
     );
     assert_eq!(received[3..HEADER_BYTES + 36], sent[3..HEADER_BYTES + 36]);
     let (exit, mut near, mut far, mut framing) = fixture.port.await.unwrap();
-    assert!(matches!(exit, Ok(None)));
+    exit.unwrap();
     // The proxy can read the packets that follow, so it can send a final error even to a TLS
     // client.
     let ok = read_frame(&mut far).await.unwrap().unwrap();
@@ -113,24 +117,19 @@ async fn terminates_client_tls_and_reencrypts_to_server() {
 #[tokio::test]
 async fn direct_client_needs_no_proxy_header() {
     for tls in [None, Some(certificate().0)] {
-        let has_tls = tls.is_some();
         let mut fixture = start_relay(tls, "10.9.0.0/16");
         write(&mut fixture.server, &greeting()).await.unwrap();
         let sent = login_packet(1, CONNECT_ATTRS, APP);
         write(&mut fixture.client, &sent).await.unwrap();
         let (exit, _near, far, _) = fixture.port.await.unwrap();
-        assert!(matches!(exit, Ok(None)));
+        exit.unwrap();
         drop(far);
         let mut received = Vec::new();
         fixture.server.read_to_end(&mut received).await.unwrap();
-        match has_tls {
-            // The handshake was not inspected, so forwarding the login is left to the pump.
-            false => assert_eq!(received, b""),
-            true => assert!(
-                received.ends_with(b"\x0a_client_ip\x0810.0.0.2"),
-                "{received:?}"
-            ),
-        }
+        assert!(
+            received.ends_with(b"\x0a_client_ip\x0810.0.0.2"),
+            "{received:?}"
+        );
     }
 }
 

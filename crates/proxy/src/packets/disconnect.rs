@@ -25,10 +25,6 @@ pub(crate) const PRIMARY_LOST: &str = concat!(
     commit_is_unknown!()
 );
 
-/// The same for a session that had no command in flight.
-pub(crate) const PRIMARY_LOST_WHILE_IDLE: &str = "Quorate: the primary for this connection changed, lost its lease or \
-    closed the session. Reconnect to continue.";
-
 /// The error message for a client whose server was lost before its login had finished.
 pub(crate) const LOGIN_LOST: &str = "Quorate: the server closed the connection or did not respond during the login. \
     Reconnect to try again.";

@@ -35,11 +35,13 @@ pub(crate) const AUTH_FAST_OK: u8 = 3;
 pub(crate) const CLIENT_COMPRESS: u32 = 1 << 5;
 pub(crate) const CLIENT_ZSTD_COMPRESSION_ALGORITHM: u32 = 1 << 26;
 pub(crate) const COMPRESSION: u32 = CLIENT_COMPRESS | CLIENT_ZSTD_COMPRESSION_ALGORITHM;
+/// Without this capability, mysqld's responses have another format.
+pub(crate) const CLIENT_PROTOCOL_41: u32 = 1 << 9;
 pub(crate) const CLIENT_SSL: u32 = 1 << 11;
 pub(crate) const CLIENT_MULTI_STATEMENTS: u32 = 1 << 16;
 pub(crate) const CLIENT_SESSION_TRACK: u32 = 1 << 23;
 pub(crate) const CLIENT_DEPRECATE_EOF: u32 = 1 << 24;
-/// The capabilities that the proxy adds for sessions that can migrate. With them, the server
+/// The capabilities that the proxy adds for the sessions that it reads. With them, the server
 /// reports every change of session state, even after a result set.
 pub(crate) const MIGRATION_CAPABILITIES: u32 = CLIENT_SESSION_TRACK | CLIENT_DEPRECATE_EOF;
 pub(crate) const CLIENT_QUERY_ATTRIBUTES: u32 = 1 << 27;

@@ -9,7 +9,7 @@ use crate::packets::protocol::{CLIENT_SSL, COMPRESSION};
 use crate::packets::response::{ExpectedPacket, MAX_PAYLOAD_LENGTH, requests_cursor};
 
 /// Client capabilities that make the session's packets unreadable to a proxy.
-const OPAQUE_CAPABILITIES: u32 = CLIENT_SSL | COMPRESSION;
+pub(crate) const OPAQUE_CAPABILITIES: u32 = CLIENT_SSL | COMPRESSION;
 /// The connection attribute with which MariaDB Connector/C identifies itself in a login packet.
 pub(crate) const MARIADB_CLIENT: &[u8] = b"_client_name\x0alibmariadb";
 
@@ -187,11 +187,6 @@ impl ProtocolTracker {
         !self.is_opaque
             && self.next_sender() == NextPacketSender::Command
             && self.client.header_bytes == 0
-    }
-
-    /// Returns whether tracking has stopped, so that nothing is known about the session's commands.
-    pub(crate) fn is_opaque(&self) -> bool {
-        self.is_opaque
     }
 
     /// Returns whether the server is sending a binlog dump, whose response need never end.

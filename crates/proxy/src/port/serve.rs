@@ -1,43 +1,18 @@
 //! Accepts clients on the read-write, read-only and read/write split ports.
-//!
-//! If session migration is enabled, clients are handed to the `session` module. Otherwise this
-//! module forwards their bytes unchanged.
 
 use std::sync::Arc;
 
 use quorate_net::{BoxIo, IncomingConnections, Listener};
-use tokio::io::AsyncWriteExt;
 
 use crate::AlterTicketIssuer;
 use crate::accept::accept_loop;
 use crate::backend::drain::{ConnectionGuard, SHUTDOWN_LABEL};
 use crate::backend::port_kind::PortKind;
 use crate::backend::proxy::Proxy;
-use crate::backend::{BackendConnection, BackendPrimaryOrReplica};
-use crate::fresh::commit_tracker::CommitNotifier;
 use crate::fresh::session::SessionReadFreshness;
-use crate::metrics::{PortMetrics, SPLIT_PORT};
-use crate::packets::disconnect::{
-    LOGIN_LOST, PRIMARY_LOST, PRIMARY_LOST_WHILE_IDLE, REPLICA_LOST, close_after_idle_loss,
-    close_idle_session, close_with_error, reject_connection,
-};
-use crate::packets::error_packet::AutomaticRetry;
-use crate::packets::protocol_tracker::ProtocolTracker;
-use crate::pump::{ForwardingBuffer, ForwardingStopReason, PumpHooks, pump_buffered};
-use crate::rare_event::rare_event;
-use crate::session::{
-    Departure, PassThroughActivity, not_executed_message, refusal_message, rolled_back_message,
-    serve_session,
-};
-
-/// The reason why a pass-through session ended.
-enum PassThroughExit {
-    Stopped(ForwardingStopReason),
-    /// The server lost its role.
-    BackendLost,
-    /// A node shuts down.
-    Drained(Departure),
-}
+use crate::metrics::SPLIT_PORT;
+use crate::packets::disconnect::reject_connection;
+use crate::session::{refusal_message, serve_session};
 
 impl Proxy {
     /// Serves the read-write and read-only ports until the future is dropped, which closes every
@@ -104,9 +79,7 @@ impl Proxy {
 
     fn new_freshness(&self) -> Option<Arc<SessionReadFreshness>> {
         let (role, commits) = (&*self.parts.role, &self.commit_tracker);
-        let is_parsed = self.parts.frontend.keeps_sessions;
-        self.read_balancer
-            .new_session_freshness(role, commits, is_parsed)
+        self.read_balancer.new_session_freshness(role, commits)
     }
 
     /// Serves one connection to any of the ports.
@@ -153,237 +126,7 @@ impl Proxy {
                 return reject_connection(client, &text).await;
             }
         };
-        if self.parts.frontend.keeps_sessions {
-            return serve_session(&self, client, backend, port, may_reserve).await;
-        }
-        let _opaque = port
-            .is_writable()
-            .then(|| self.switchover_pause.track_opaque_session());
-        let activity = PassThroughActivity::new(&self, &port, backend.served_by);
-        let (metrics, freshness) = match port {
-            PortKind::ReadOnly(freshness) => (&self.read_only, freshness),
-            PortKind::ReadWrite | PortKind::Split(_) => (&self.read_write, None),
-        };
-        self.forward_session(metrics, client, backend, freshness, activity)
-            .await;
-    }
-
-    /// Forwards a session's bytes until it closes, then sends the client an error with the reason
-    /// if possible.
-    async fn forward_session(
-        &self,
-        port: &PortMetrics,
-        mut client: BoxIo,
-        backend: BackendConnection,
-        freshness: Option<Arc<SessionReadFreshness>>,
-        activity: PassThroughActivity<'_>,
-    ) {
-        let BackendConnection {
-            mut gate,
-            served_by,
-            slot: _slot,
-            ..
-        } = backend;
-        let mut hooks = PassThroughTrafficTracker {
-            framing: ProtocolTracker::default(),
-            activity,
-            is_half_closed: false,
-            port,
-            // Sessions with a freshness requirement are read-only, so they acknowledge no commits.
-            commit_notifier: freshness
-                .is_none()
-                .then(|| CommitNotifier::new(&self.commit_tracker)),
-            freshness: freshness.as_deref(),
-        };
-        let open = port.track_session();
-        let exit = tokio::select! {
-            biased;
-            () = rare_event(self.wait_until_backend_lost(served_by)) => PassThroughExit::BackendLost,
-            exit = self.serve(&mut client, &mut gate, &mut hooks) => exit,
-        };
-        drop((gate, open));
-        let is_idle = hooks.activity.is_idle(&hooks.framing);
-        let (lost_label, text) = describe_loss(served_by, &hooks.activity, is_idle);
-        let left_idle_by = hooks.activity.left_idle_by(&hooks.framing);
-        let retry = hooks.activity.automatic_retry(&hooks.framing);
-        // A handover must not wait for a session that only delivers its last error.
-        drop(hooks.activity);
-        match (exit, left_idle_by) {
-            (
-                PassThroughExit::Stopped(
-                    ForwardingStopReason::ClientClosed
-                    | ForwardingStopReason::Denied
-                    | ForwardingStopReason::Intercepted,
-                ),
-                _,
-            ) => return port.record_close("client"),
-            (PassThroughExit::Drained(departure), _) => {
-                return depart(port, client, &hooks.framing, departure).await;
-            }
-            (_, Some(node)) => {
-                return depart(port, client, &hooks.framing, Departure::Idle(node)).await;
-            }
-            (PassThroughExit::Stopped(ForwardingStopReason::ServerClosed), None) => {
-                port.record_close("server");
-            }
-            (PassThroughExit::BackendLost, None) => port.record_close(lost_label),
-        }
-        let reason = hooks.freshness.and_then(SessionReadFreshness::close_reason);
-        let reason = reason.map(|reason| format!("Quorate: {reason}. Reconnect to try again."));
-        let text = reason.as_deref().unwrap_or(text);
-        match is_idle {
-            true => close_after_idle_loss(client, &hooks.framing, text).await,
-            false => close_with_error(client, &hooks.framing, text, retry).await,
-        }
-    }
-
-    async fn serve(
-        &self,
-        client: &mut BoxIo,
-        gate: &mut BoxIo,
-        hooks: &mut PassThroughTrafficTracker<'_, '_>,
-    ) -> PassThroughExit {
-        let handshake = tokio::select! {
-            biased;
-            handshake = self.parts.frontend.relay_handshake(client, gate, hooks) => handshake,
-            () = self.drain.wait_for_login_deadline() => {
-                return PassThroughExit::Drained(Departure::Silent);
-            }
-        };
-        match handshake {
-            Ok(None) => self.pump_until_drained(client, gate, hooks).await,
-            Ok(Some(exit)) => PassThroughExit::Stopped(exit),
-            Err(error) => {
-                tracing::debug!(%error, "client login failed at the proxy");
-                PassThroughExit::Stopped(ForwardingStopReason::ClientClosed)
-            }
-        }
-    }
-
-    /// Forwards bytes until the session closes, or leaves because a node shuts down.
-    async fn pump_until_drained(
-        &self,
-        client: &mut BoxIo,
-        gate: &mut BoxIo,
-        hooks: &mut PassThroughTrafficTracker<'_, '_>,
-    ) -> PassThroughExit {
-        let (mut requests, mut responses) = (ForwardingBuffer::new(), ForwardingBuffer::new());
-        let mut is_held = false;
-        let departure = loop {
-            if let Some(departure) = hooks.activity.departure(&hooks.framing) {
-                break departure;
-            }
-            let check = hooks.activity.next_check();
-            let resumed = self
-                .switchover_pause
-                .wait_until_resumed(self.route.subscribe());
-            let pump = pump_buffered(&mut requests, &mut responses, client, gate, hooks);
-            tokio::select! {
-                biased;
-                () = rare_event(check) => {}
-                () = resumed, if is_held => is_held = false,
-                stop = pump, if !is_held => match stop {
-                    ForwardingStopReason::Intercepted => is_held = true,
-                    stop => return PassThroughExit::Stopped(stop),
-                },
-            }
-        };
-        // The server finishes its response before it reads the end of the stream.
-        if departure == Departure::HalfClose && gate.shutdown().await.is_ok() {
-            hooks.is_half_closed = true;
-            pump_buffered(&mut requests, &mut responses, client, gate, hooks).await;
-        }
-        PassThroughExit::Drained(departure)
-    }
-}
-
-/// Returns the metric label and the error message for a pass-through session that has lost its server.
-fn describe_loss(
-    served_by: BackendPrimaryOrReplica,
-    activity: &PassThroughActivity<'_>,
-    is_idle: bool,
-) -> (&'static str, &'static str) {
-    let text = match (activity.has_logged_in(), is_idle) {
-        (false, _) => LOGIN_LOST,
-        (true, true) => PRIMARY_LOST_WHILE_IDLE,
-        (true, false) => PRIMARY_LOST,
-    };
-    match served_by {
-        BackendPrimaryOrReplica::Primary(_) => ("primary_changed", text),
-        BackendPrimaryOrReplica::Replica(_) => ("replica_unfit", REPLICA_LOST),
-    }
-}
-
-/// Closes a pass-through session because a node shuts down.
-async fn depart(
-    port: &PortMetrics,
-    client: BoxIo,
-    framing: &ProtocolTracker,
-    departure: Departure,
-) {
-    port.record_close(SHUTDOWN_LABEL);
-    match departure {
-        Departure::Idle(node) => {
-            close_idle_session(client, framing, &not_executed_message(node)).await;
-        }
-        Departure::RolledBack(node) => {
-            let text = rolled_back_message(node);
-            close_with_error(client, framing, &text, AutomaticRetry::Harmless).await;
-        }
-        Departure::Silent | Departure::HalfClose => {}
-    }
-}
-
-/// Pump hooks for a pass-through session. They track the protocol state, count bytes and report
-/// possible commits.
-struct PassThroughTrafficTracker<'a, 'p> {
-    framing: ProtocolTracker,
-    activity: PassThroughActivity<'p>,
-    /// Whether the connection to the server is closed for writing.
-    is_half_closed: bool,
-    port: &'a PortMetrics,
-    commit_notifier: Option<CommitNotifier>,
-    freshness: Option<&'a SessionReadFreshness>,
-}
-
-impl PumpHooks for PassThroughTrafficTracker<'_, '_> {
-    fn should_intercept(&mut self, _bytes: &[u8]) -> bool {
-        // After a half-close, the pump must continue until the response is complete.
-        !self.is_half_closed && self.activity.must_hold(&self.framing)
-    }
-
-    fn forwardable_len(&self, bytes: &[u8]) -> usize {
-        match self.is_half_closed {
-            true => 0,
-            false => self.framing.forwardable_len(bytes),
-        }
-    }
-
-    fn on_client_login(&mut self, login: &[u8]) {
-        if let Some(freshness) = self.freshness {
-            freshness.apply_login(login);
-        }
-    }
-
-    fn on_sent_to_server(&mut self, bytes: &[u8]) {
-        self.framing.observe_client_bytes(bytes, &mut self.activity);
-        self.activity.on_sent_to_server(&self.framing);
-        self.port.to_server.inc_by(bytes.len() as u64);
-    }
-
-    fn before_send_to_client(&mut self) {
-        if let Some(commit_notifier) = &mut self.commit_notifier {
-            commit_notifier.begin_write();
-        }
-    }
-
-    fn on_sent_to_client(&mut self, bytes: &[u8]) {
-        self.framing.observe_server_bytes(bytes, &mut self.activity);
-        self.activity.on_sent_to_client(&self.framing);
-        if let Some(commit_notifier) = &mut self.commit_notifier {
-            commit_notifier.end_write_assuming_commit();
-        }
-        self.port.to_client.inc_by(bytes.len() as u64);
+        serve_session(&self, client, backend, port, may_reserve).await;
     }
 }
 

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::error::{CloseReason, Interrupt};
 use super::relay::SessionRelay;
 use crate::backend::BackendPrimaryOrReplica;
-use crate::backend::drain::{ConnectionGuard, DrainStage, LOGIN_GRACE, SHUTDOWN_LABEL};
+use crate::backend::drain::{ConnectionGuard, DrainStage, SHUTDOWN_LABEL};
 use crate::backend::port_kind::PortKind;
 use crate::backend::proxy::Proxy;
 use crate::backend::route::RoutingState;
@@ -27,13 +27,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const NEW_SESSION_GRACE: Duration = Duration::from_millis(500);
 /// How long a pinned session may stay to release its locks, cursors or temporary tables.
 const PINNED_GRACE: Duration = Duration::from_secs(1);
-/// How long an encrypted pass-through session must be silent to count as idle.
+/// How long an opaque session must be silent to count as idle.
 const OPAQUE_SILENCE: Duration = Duration::from_secs(2);
 
 /// The state of a session, as far as it decides whether the session can leave now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SessionActivity {
-    LoggingIn,
     InCommand,
     DumpingBinlog,
     /// Between commands, and a transaction is or may be open.
@@ -48,20 +47,17 @@ pub(super) enum SessionActivity {
 
 /// The way in which a session ends, and the node whose shutdown is the cause.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Departure {
+pub(super) enum Departure {
     /// No command is in flight, and no transaction is open.
     Idle(NodeId),
     /// No command is in flight, but a transaction is or may be open.
     RolledBack(NodeId),
     /// The client expects no error packet.
     Silent,
-    /// Nothing more is forwarded to the server, which closes the session after the rest of its
-    /// response.
-    HalfClose,
 }
 
 /// Returns the message for [`Departure::Idle`].
-pub(crate) fn not_executed_message(node: NodeId) -> String {
+pub(super) fn not_executed_message(node: NodeId) -> String {
     let name = process_name(node);
     format!(
         "Quorate: {name} is shutting down and closed this session between transactions. The \
@@ -70,7 +66,7 @@ pub(crate) fn not_executed_message(node: NodeId) -> String {
 }
 
 /// Returns the message for [`Departure::RolledBack`].
-pub(crate) fn rolled_back_message(node: NodeId) -> String {
+fn rolled_back_message(node: NodeId) -> String {
     let name = process_name(node);
     format!(
         "Quorate: {name} is shutting down and could not wait for this session's transaction, \
@@ -93,7 +89,7 @@ pub(crate) fn refusal_message(node: NodeId) -> String {
 pub(super) struct SessionDrain<'p> {
     proxy: &'p Proxy,
     is_read_only: bool,
-    /// When the client logged in, or connected if it has not logged in yet.
+    /// When the client logged in.
     started_at: Instant,
     /// When the session noticed the shutdown.
     noticed_at: Option<Instant>,
@@ -109,10 +105,6 @@ impl<'p> SessionDrain<'p> {
             noticed_at: None,
             _counted: proxy.drain.track_session(),
         }
-    }
-
-    pub(super) fn on_login(&mut self) {
-        self.started_at = Instant::now();
     }
 
     /// Returns the node whose shutdown the session has to leave for, if any.
@@ -179,18 +171,13 @@ impl<'p> SessionDrain<'p> {
             return None;
         };
         let noticed_at = *self.noticed_at.get_or_insert_with(Instant::now);
-        let stage = self.proxy.drain.stage();
-        let is_expired = stage == DrainStage::Expired;
+        let is_expired = self.proxy.drain.stage() == DrainStage::Expired;
         let has_passed = |grace: Duration, since: Instant| is_expired || since.elapsed() >= grace;
         match activity() {
             // A half-close is no way to end a running statement: mysqld takes it for a disconnect,
             // and ends a `SLEEP()` early with the result of a complete one.
             SessionActivity::InCommand | SessionActivity::Opaque(None) => None,
             SessionActivity::DumpingBinlog => Some(Departure::Silent),
-            SessionActivity::LoggingIn => {
-                let is_late = has_passed(LOGIN_GRACE, self.started_at);
-                (is_late && stage >= DrainStage::PortsClosed).then_some(Departure::Silent)
-            }
             SessionActivity::InTransaction => is_expired.then_some(Departure::RolledBack(node)),
             SessionActivity::Pinned if !has_passed(PINNED_GRACE, noticed_at) => None,
             SessionActivity::Pinned | SessionActivity::Idle => {
@@ -198,12 +185,12 @@ impl<'p> SessionDrain<'p> {
             }
             SessionActivity::Opaque(Some(responded_at)) => {
                 let is_silent = has_passed(OPAQUE_SILENCE, responded_at.max(noticed_at));
-                is_silent.then_some(Departure::HalfClose)
+                is_silent.then_some(Departure::Silent)
             }
         }
     }
 
-    /// Interrupts a session that can migrate, if it has to leave and can do so now.
+    /// Interrupts the session, if it has to leave and can do so now.
     ///
     /// Until then the pump intercepts every command, so that this check precedes each of them. A
     /// pending command has not reached any server.
@@ -238,7 +225,7 @@ impl<'p> SessionDrain<'p> {
     }
 }
 
-/// Returns the activity of a session that can migrate.
+/// Returns the activity of a session that the proxy can read.
 pub(super) fn activity(relay: &SessionRelay<'_>) -> SessionActivity {
     let (framing, state) = (&relay.tracker.framing, &relay.tracker.state);
     if framing.is_dumping_binlog() {
@@ -263,7 +250,7 @@ pub(super) fn close_reason(departure: Departure) -> CloseReason {
         Departure::RolledBack(node) => {
             CloseReason::WithError(SHUTDOWN_LABEL, rolled_back_message(node))
         }
-        Departure::Silent | Departure::HalfClose => CloseReason::Silent(SHUTDOWN_LABEL),
+        Departure::Silent => CloseReason::Silent(SHUTDOWN_LABEL),
     }
 }
 

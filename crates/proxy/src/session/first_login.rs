@@ -28,12 +28,23 @@ use crate::packets::protocol::MIGRATION_CAPABILITIES;
 use crate::packets::response::error_code;
 use crate::pump::ForwardingStopReason;
 
-/// Relays the client's login, and returns the account with which the session can log in again.
+/// How far the proxy could follow a client's login.
+pub(super) enum FirstLogin {
+    /// Holds the account with which the session can log in again.
+    Complete(Box<ClientAccount>),
+    /// The client's first packet, which has not been forwarded, turns on TLS or compression up to the server.
+    Opaque(Vec<u8>),
+}
+
+/// Relays the client's login.
 pub(super) async fn log_in(
     relay: &mut SessionRelay<'_>,
     may_reserve: bool,
-) -> Result<ClientAccount, CloseReason> {
-    let proxy = relay.proxy;
+) -> Result<FirstLogin, CloseReason> {
+    let (proxy, frontend) = (relay.proxy, &relay.proxy.parts.frontend);
+    if !frontend.keeps_sessions {
+        relay.state_mut().disable_migration();
+    }
     let session = relay.tracker.identity.clone();
     let id = session.id;
     let mut greeting = first_greeting(relay).await?;
@@ -48,16 +59,18 @@ pub(super) async fn log_in(
         &mut relay.server.io,
         &mut relay.tracker,
     );
-    let login_relay = proxy.parts.frontend.login_relay();
-    let greeted = login_relay.exchange_greeting(client, server, hooks, greeting, Some(id));
+    let login_relay = frontend.login_relay(id);
+    let greeted = login_relay.exchange_greeting(client, server, hooks, greeting);
     let greeted = greeted.await.map_err(CloseReason::client_io)?;
     let mut greeted = greeted.map_err(|_| CloseReason::CLIENT_CLOSED)?;
+    if greeted.is_opaque() {
+        return Ok(FirstLogin::Opaque(greeted.login));
+    }
     if !proxy.is_standalone() {
         greeted.login = with_attribute(greeted.login, SESSION_ID_ATTRIBUTE, &id.to_string());
     }
     let added = greeted.add_capabilities(MIGRATION_CAPABILITIES);
     added.map_err(CloseReason::client_io)?;
-    let frontend = &proxy.parts.frontend;
     if let Some(tls) = &frontend.tls
         && proxy.uses_socket_tls(greeted.peer, greeted.has_tls)
     {
@@ -82,7 +95,8 @@ pub(super) async fn log_in(
     };
     let outcome = authentication.run(&greeted).await;
     let outcome = outcome.map_err(CloseReason::client_io)?;
-    complete(relay, outcome, greeted.client_capabilities).await
+    let account = complete(relay, outcome, greeted.client_capabilities).await?;
+    Ok(FirstLogin::Complete(Box::new(account)))
 }
 
 /// Prepares the session for its first command, after a second login if the first has not sufficed.

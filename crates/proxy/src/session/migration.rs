@@ -76,7 +76,8 @@ impl<'a> Migration<'a> {
             .freshness()
             .is_some_and(|freshness| freshness.has_timed_out());
         let is_retry = pending.as_ref().is_some_and(PendingCommand::is_retry);
-        let response = plan_response(&mut relay.tracker, is_retry)?;
+        let response = plan_response(&mut relay.tracker, is_retry);
+        let response = response.map_err(|obstacle| self.explain(obstacle))?;
         let is_idle = matches!(response, PlannedResponse::Nothing)
             && pending.is_none()
             && !relay.client.has_buffered_input();
@@ -100,6 +101,18 @@ impl<'a> Migration<'a> {
         };
         // All idle sessions wait above at the same time, so they must not allocate this future yet.
         Box::pin(self.reconnect(relay, pending, response, is_evicted)).await
+    }
+
+    /// Names the freshness requirement instead of `obstacle`, if that has made a read-only session leave its replica.
+    fn explain(&self, obstacle: MigrationError) -> CloseReason {
+        let freshness = self.port.freshness().filter(|_| !self.port.is_writable());
+        match freshness.and_then(|freshness| freshness.close_reason()) {
+            Some(cause) => {
+                let text = format!("Quorate: {cause}. Reconnect to try again.");
+                CloseReason::WithError(self.port.server_lost_error().0, text)
+            }
+            None => obstacle.into(),
+        }
     }
 
     /// Ends early if the primary has closed the session, as after `KILL` or `wait_timeout`, so that a pool soon

@@ -60,7 +60,8 @@ impl<'a> Relogin<'a> {
     /// Records the account with which the client has just logged in to a server. Call this before
     /// the session's first command. If the lookup fails, the next login records the account.
     pub(super) async fn record_account(self, served_by: BackendPrimaryOrReplica) {
-        if self.account.snapshot.get().is_some() {
+        // With the account's hash, the proof of a `mysql_native_password` login is as good as its password.
+        if self.account.snapshot.get().is_some() || !self.proxy.parts.frontend.keeps_sessions {
             return;
         }
         let accounts = &self.proxy.parts.accounts;
@@ -314,9 +315,6 @@ mod tests {
         assert!(undecided.is_transient() && !undecided.is_denied_by_server());
         // Only this attempt reaches the server.
         let tried = failure(&cluster, "web", VALID_PASSWORD).await;
-        assert!(
-            !tried.is_denied_by_server() && !tried.is_transient(),
-            "{tried:?}"
-        );
+        assert!(matches!(tried, LoginFailure::Connect(_)), "{tried:?}");
     }
 }

@@ -443,6 +443,10 @@ impl SessionState {
         self.login.check_collation(&mut self.pins);
     }
 
+    pub(super) fn disable_migration(&mut self) {
+        self.pins.pin_permanently(SessionPinReason::MigrationOff);
+    }
+
     /// Updates the state after a migration.
     pub(super) fn on_migrated(&mut self) {
         self.login.on_migrated();

@@ -184,6 +184,7 @@ impl<'p> SessionTracker<'p> {
     /// Counts the session as pinned if it could not log in again. This depends on the account lookup.
     pub(super) fn on_account_recorded(&mut self, account: &ClientAccount) {
         if let Some(pin) = &mut self.pin
+            && self.proxy.parts.frontend.keeps_sessions
             && account
                 .credential(&self.proxy.migration.passwords)
                 .is_none()

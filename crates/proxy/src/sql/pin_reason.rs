@@ -88,6 +88,8 @@ pub(crate) enum SessionPinReason {
     DatabaseCleared,
     /// The server sent a packet while no command was waiting for a response.
     UnsolicitedPacket,
+    /// The port has no certificate, or `migrate_sessions` is off.
+    MigrationOff,
 }
 
 impl SessionPinReason {
@@ -136,6 +138,7 @@ impl SessionPinReason {
             Self::CharsetChanged => "another character set than at its login",
             Self::DatabaseCleared => "no default database any more",
             Self::UnsolicitedPacket => "a word of the server that nobody asked for",
+            Self::MigrationOff => "session migration is off",
         }
     }
 
@@ -183,6 +186,7 @@ impl SessionPinReason {
             Self::CharsetChanged => "COM_CHANGE_USER changed the character set",
             Self::DatabaseCleared => "COM_CHANGE_USER cleared the default database",
             Self::UnsolicitedPacket => "the server sent an unexpected packet",
+            Self::MigrationOff => "session migration is off",
         }
     }
 }

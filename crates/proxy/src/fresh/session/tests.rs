@@ -33,7 +33,7 @@ async fn login_and_query(
     let coordinator = Arc::new(ReplicaCatchUpWaiter::new(source.clone(), Arc::default()));
     let (near, mut server) = duplex(1024);
     let all = [login, QUERY].concat();
-    let requirement = Arc::new(SessionReadFreshness::new(coordinator, true));
+    let requirement = Arc::new(SessionReadFreshness::new(coordinator));
     let mut gate = requirement.wrap_connection(NODE, BoxIo::new(near));
     for part in [&login[..split_at], &login[split_at..]] {
         gate.write_all(part).await.unwrap();
@@ -115,7 +115,7 @@ async fn reports_invalid_level_and_timeout() {
 async fn migrated_session_never_sees_older_data() {
     let source = Arc::new(FakeReadSource::default());
     let coordinator = ReplicaCatchUpWaiter::new(source.clone(), Arc::default());
-    let requirement = SessionReadFreshness::new(Arc::new(coordinator), true);
+    let requirement = SessionReadFreshness::new(Arc::new(coordinator));
     requirement.check_replica(NODE).await.unwrap();
     assert_eq!(source.barriers.load(SeqCst), 0);
     requirement.mark_has_read();
@@ -134,7 +134,7 @@ async fn forwards_responses_while_request_waits() {
     source.is_partitioned.store(true, SeqCst);
     let coordinator = ReplicaCatchUpWaiter::new(source.clone(), Arc::default());
     let (near, mut server) = duplex(1024);
-    let requirement = Arc::new(SessionReadFreshness::new(Arc::new(coordinator), true));
+    let requirement = Arc::new(SessionReadFreshness::new(Arc::new(coordinator)));
     let mut gate = requirement.wrap_connection(NODE, BoxIo::new(near));
     gate.write_all(&login(b"")).await.unwrap();
     let result = timeout(SHORT_WAIT, gate.write_all(QUERY)).await;
@@ -157,7 +157,7 @@ async fn abandoned_wait_does_not_block_other_sessions() {
     source.is_partitioned.store(true, SeqCst);
     let coordinator = Arc::new(ReplicaCatchUpWaiter::new(source.clone(), Arc::default()));
     let (near, _server) = duplex(1024);
-    let requirement = Arc::new(SessionReadFreshness::new(coordinator.clone(), true));
+    let requirement = Arc::new(SessionReadFreshness::new(coordinator.clone()));
     let mut gate = requirement.wrap_connection(NODE, BoxIo::new(near));
     gate.write_all(&login(b"")).await.unwrap();
     assert!(
@@ -168,7 +168,7 @@ async fn abandoned_wait_does_not_block_other_sessions() {
     requirement.set_skips_waits(true);
     gate.write_all(QUERY).await.unwrap();
     source.is_partitioned.store(false, SeqCst);
-    SessionReadFreshness::new(coordinator, true)
+    SessionReadFreshness::new(coordinator)
         .check_replica(NODE)
         .await
         .unwrap();
@@ -182,7 +182,7 @@ async fn wait_on_a_lost_replica_does_not_block_the_search_for_another() {
         ..FakeReadSource::default()
     });
     let coordinator = Arc::new(ReplicaCatchUpWaiter::new(source, Arc::default()));
-    let requirement = Arc::new(SessionReadFreshness::new(coordinator, true));
+    let requirement = Arc::new(SessionReadFreshness::new(coordinator));
     let (near, _server) = duplex(1024);
     let mut lost = requirement.wrap_connection(NODE, BoxIo::new(near));
     lost.write_all(&login(b"")).await.unwrap();

@@ -19,13 +19,13 @@ use crate::packets::frames::{
     HEADER_BYTES, LOGIN_STEP_TIMEOUT, capabilities, read_frame, read_login_frame, write,
 };
 use crate::packets::greeting::clear_compression_flags;
+use crate::packets::protocol::CLIENT_PROTOCOL_41;
 use crate::packets::protocol::{CLIENT_SSL, COM_CHANGE_USER};
 
 /// Buffer size, per direction, between the gate's session and its guard.
 const BUFFER_BYTES: usize = 16 * 1024;
 /// The capability for `LOAD DATA LOCAL`, in the first byte of the flags.
 const CLIENT_LOCAL_FILES: u8 = 1 << 7;
-const CLIENT_PROTOCOL_41: u32 = 1 << 9;
 /// The offset of the user name in a handshake response with [`CLIENT_PROTOCOL_41`].
 const LOGIN_USER_OFFSET: usize = HEADER_BYTES + 4 + 4 + 1 + 23;
 

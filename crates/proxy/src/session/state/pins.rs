@@ -18,8 +18,8 @@ const MAX_RESOURCES: usize = 1024;
 pub(super) struct SessionPins {
     /// Whether `COM_CHANGE_USER` switched the session to a different account.
     user_changed: bool,
-    /// Whether the session has been pinned for a reason that no reset ends.
-    has_run_large_script: bool,
+    /// A reason that no reset ends.
+    permanent: Option<SessionPinReason>,
     /// The reason why the session is pinned until its next reset, if any.
     until_reset: Option<SessionPinReason>,
     /// A reason that pins the session only until the next statement or transaction.
@@ -49,11 +49,8 @@ impl SessionPins {
             let is_harmless = self.late_programs.as_ref()?.borrow().are_all_harmless();
             (!is_harmless).then_some(SessionPinReason::UnlistedPrograms)
         };
-        let script = self
-            .has_run_large_script
-            .then_some(SessionPinReason::LargeScript);
-        user.or(self.until_reset)
-            .or(script)
+        user.or(self.permanent)
+            .or(self.until_reset)
             .or(database)
             .or_else(resources)
             .or_else(programs)
@@ -96,14 +93,24 @@ impl SessionPins {
 
     /// Pins the session until its next reset, replacing an earlier reason.
     pub(super) fn pin(&mut self, reason: SessionPinReason) {
-        self.has_run_large_script |= reason == SessionPinReason::LargeScript;
+        self.keep_if_permanent(reason);
         self.until_reset = Some(reason);
     }
 
     /// Pins the session until its next reset, keeping an earlier reason.
     pub(super) fn pin_unless_pinned(&mut self, reason: SessionPinReason) {
-        self.has_run_large_script |= reason == SessionPinReason::LargeScript;
+        self.keep_if_permanent(reason);
         self.until_reset.get_or_insert(reason);
+    }
+
+    fn keep_if_permanent(&mut self, reason: SessionPinReason) {
+        if reason == SessionPinReason::LargeScript {
+            self.pin_permanently(reason);
+        }
+    }
+
+    pub(super) fn pin_permanently(&mut self, reason: SessionPinReason) {
+        self.permanent.get_or_insert(reason);
     }
 
     pub(super) fn pin_transiently(&mut self, reason: SessionPinReason) {

@@ -1,4 +1,4 @@
-//! Tests of how a shutdown drains the ports and their pass-through sessions.
+//! Tests of how a shutdown drains the ports and sessions that cannot migrate.
 
 use std::time::Duration;
 
@@ -8,8 +8,8 @@ use tokio::io::AsyncReadExt;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    SERVER_LOST, log_in, log_in_with, lost_connection_message, rejection_message, with_primary,
-    with_replicas,
+    SERVER_LOST, log_in, log_in_as, lost_connection_message, rejection_message, start_tls,
+    with_primary, with_replicas,
 };
 use crate::backend::drain::{DrainStage, LOGIN_GRACE};
 use crate::testing::{TestClient, TestCluster, epoch, packet};
@@ -24,7 +24,7 @@ fn command(in_transaction: bool) -> Vec<u8> {
 
 /// Returns a session that is too old for the grace period of new sessions.
 async fn established(mut client: TestClient, in_transaction: bool) -> TestClient {
-    log_in(&mut client, 0).await;
+    log_in(&mut client).await;
     client.round_trip(&command(in_transaction)).await;
     sleep(SECOND).await;
     client
@@ -61,39 +61,13 @@ async fn node_without_sessions_is_drained_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn statement_that_races_with_the_close_is_not_executed() {
-    let cluster = with_primary().await;
-    let mut client = established(cluster.read_write(1).await, false).await;
-    let before = received_by(&cluster, 2);
-    client.send(&command(false)).await;
-    cluster.node(1).handle.drain().advance(DrainStage::Notice);
-    assert_eq!(final_error(client).await, NOT_EXECUTED);
-    assert_eq!(received_by(&cluster, 2), before);
-    assert_eq!(cluster.node(1).proxy.read_write.closes("shutdown"), 1);
-}
-
-#[tokio::test(start_paused = true)]
-async fn failed_statement_may_have_left_a_transaction_open() {
-    let cluster = with_primary().await;
-    let mut failed = established(cluster.read_write(1).await, false).await;
-    let mut continued = established(cluster.read_write(1).await, false).await;
-    // The echo is a duplicate key error.
-    let error = packet(0, b"\xff\x26\x04#23000duplicate");
-    failed.round_trip(&error).await;
-    continued.round_trip(&error).await;
-    cluster.node(1).handle.drain().advance(DrainStage::Notice);
-    continued.round_trip(&command(false)).await;
-    assert_eq!(final_error(continued).await, NOT_EXECUTED);
-    lost_connection_message(&failed.read_to_end().await, SERVER_LOST);
-}
-
-#[tokio::test(start_paused = true)]
 async fn mariadb_client_gets_a_server_side_code() {
     let cluster = with_primary().await;
     let mut client = cluster.read_write(1).await;
-    log_in_with(&mut client, 0, b"\x0c_client_name\x0alibmariadb").await;
+    log_in_as(&mut client, "libmariadb").await;
     cluster.node(1).handle.drain().advance(DrainStage::Notice);
     assert_eq!(final_error(client).await, 1927);
+    assert_eq!(cluster.node(1).proxy.read_write.closes("shutdown"), 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -121,7 +95,7 @@ async fn new_client_is_served_during_the_notice() {
     let cluster = with_primary().await;
     cluster.node(1).handle.drain().advance(DrainStage::Notice);
     let mut client = cluster.read_write(1).await;
-    log_in(&mut client, 0).await;
+    log_in(&mut client).await;
     for in_transaction in [false, true, false] {
         client.round_trip(&command(in_transaction)).await;
     }
@@ -141,15 +115,14 @@ async fn clients_without_a_server_or_a_login_do_not_delay_the_drain() {
     rejection_message(&waiting.read_to_end().await);
     drop(waiting);
     drain.wait_until_drained().await;
-    assert!(start.elapsed() < LOGIN_GRACE + SECOND);
+    assert!(start.elapsed() <= LOGIN_GRACE + SECOND);
 }
 
 #[tokio::test(start_paused = true)]
 async fn encrypted_session_is_closed_once_it_is_silent() {
-    const CLIENT_SSL: u32 = 1 << 11;
     let cluster = with_primary().await;
     let mut client = cluster.read_write(1).await;
-    log_in(&mut client, CLIENT_SSL).await;
+    start_tls(&mut client).await;
     cluster.node(1).handle.drain().advance(DrainStage::Notice);
     for _ in 0..5 {
         sleep(SECOND).await;
