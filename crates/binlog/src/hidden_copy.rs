@@ -38,13 +38,12 @@ impl EquivalentAlter {
     /// table's schema, with the client's settings.
     #[must_use]
     pub fn to_comment(&self) -> String {
-        let hex = |text: &str| String::from_iter(text.bytes().map(|byte| format!("{byte:02x}")));
         format!(
             "{COMMENT_START}{} {} {} {}{COMMENT_END}",
             self.started_s,
             self.explicit_defaults_for_timestamp,
-            hex(&self.time_zone),
-            hex(&self.text)
+            hex::encode(&self.time_zone),
+            hex::encode(&self.text)
         )
     }
 
@@ -88,10 +87,8 @@ impl EquivalentAlter {
     }
 }
 
-fn parse_hex(hex: &str) -> Option<String> {
-    let byte = |at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok();
-    let bytes: Option<Vec<u8>> = (0..hex.len()).step_by(2).map(byte).collect();
-    String::from_utf8(bytes?).ok()
+fn parse_hex(digits: &str) -> Option<String> {
+    String::from_utf8(hex::decode(digits).ok()?).ok()
 }
 
 /// Returns the replacement for a marked transaction: the `ALTER TABLE` for the swap, and an empty transaction with the

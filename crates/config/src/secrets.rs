@@ -166,7 +166,5 @@ fn random_password() -> Result<Secret, SecretsError> {
         .and_then(|mut random| random.read_exact(&mut bytes))
         .map_err(|source| SecretsError::Random { source })?;
     // Hex needs no quoting in TOML, SQL or a shell.
-    Ok(Secret::new(
-        bytes.iter().map(|byte| format!("{byte:02x}")).collect(),
-    ))
+    Ok(Secret::new(hex::encode(bytes)))
 }

@@ -62,8 +62,8 @@ impl Credential {
         response: &[u8],
         stored_hash: &str,
     ) -> Option<Self> {
-        let stored = String::from_utf8(parse_hex(stored_hash)?).ok()?;
-        let double_digest = parse_hex(stored.strip_prefix('*')?)?;
+        let stored = String::from_utf8(hex::decode(stored_hash).ok()?).ok()?;
+        let double_digest = hex::decode(stored.strip_prefix('*')?).ok()?;
         let digest = Zeroizing::new(mask(response.try_into().ok()?, scramble, &double_digest));
         (Sha1::digest(*digest)[..] == double_digest[..]).then_some(Self::NativeDigest(digest))
     }
@@ -84,11 +84,6 @@ impl Credential {
 fn mask(bytes: &[u8; 20], scramble: &Scramble, double_digest: &[u8]) -> [u8; 20] {
     let key = Sha1::digest([scramble, double_digest].concat());
     std::array::from_fn(|at| bytes[at] ^ key[at])
-}
-
-fn parse_hex(hex: &str) -> Option<Vec<u8>> {
-    let byte = |at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok();
-    (0..hex.len()).step_by(2).map(byte).collect()
 }
 
 /// Returns whether `response` is the `caching_sha2_password` hash of the password and the scramble.

@@ -6,7 +6,7 @@
 //! TLS for connections to an external MySQL source.
 //!
 //! # Invariants
-//! - No other crate uses `tokio::net` or reads an operating system clock.
+//! - Code that the simulation runs opens sockets and reads clocks only through this crate.
 //! - With [`ClusterTls`], both peers prove that they hold a certificate signed by the cluster CA before
 //!   any application data is read.
 //! - Every TCP connection of [`TokioNet`] has `TCP_NODELAY` set, so a semi-sync ACK is sent

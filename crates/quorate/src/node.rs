@@ -210,22 +210,12 @@ fn start_runtime(thread_name: &str) -> std::io::Result<Runtime> {
 /// divides CPU time between sessions first, and only then between their threads. Does nothing
 /// unless this process is the session leader, because the session may contain other processes.
 fn raise_session_priority() {
-    if std::fs::read_to_string("/proc/self/stat").is_ok_and(|stat| is_session_leader(&stat)) {
+    // `getsid` of `rustix` panics on the ID 0 of a session that started outside the container.
+    let stat = procfs::process::Process::myself().and_then(|process| process.stat());
+    if stat.is_ok_and(|stat| stat.session == stat.pid) {
         // Ignore errors (no permission, or no autogroup support): only latency depends on this.
         let _ = std::fs::write("/proc/self/autogroup", NICE.to_string());
     }
-}
-
-/// Returns whether a process is a session leader, given its `proc_pid_stat(5)` line. `getsid` is
-/// not used, because `rustix` panics on the session ID 0 of a session that started outside the
-/// container.
-fn is_session_leader(stat: &str) -> bool {
-    // The command name in parentheses may itself contain parentheses and spaces.
-    let splits = (stat.split_once(" ("), stat.rsplit_once(") "));
-    let (Some((id, _)), Some((_, rest))) = splits else {
-        return false;
-    };
-    rest.split(' ').nth(3) == Some(id)
 }
 
 /// The dedicated runtime for Raft. It is single-threaded, so that its tasks wake each other without
@@ -446,37 +436,4 @@ async fn start(
         return Err(ReplaceableCorruptLog.into());
     }
     started.context("failed to start the node")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn detects_session_leader_from_stat_line() {
-        let leaders = [
-            "12 (quorate) S 1 12 12 34816 12",
-            "12 (a) S (b) S 1 12 12 0 -1",
-        ];
-        let others = [
-            "12 (quorate) S 1 12 7 34816 12",
-            "12 (of a session outside) S 0 0 0 0 -1",
-            "12 (1 1 12 12) S 1 12 7 0 -1",
-            "12 (torn) S 1",
-            "12",
-            "",
-        ];
-        assert!(leaders.iter().all(|stat| is_session_leader(stat)));
-        assert!(!others.iter().any(|stat| is_session_leader(stat)));
-    }
-
-    #[test]
-    fn detects_real_session_leader() {
-        let output = std::process::Command::new("setsid")
-            .args(["--wait", "cat", "/proc/self/stat"])
-            .output()
-            .expect("run setsid");
-        let stat = String::from_utf8_lossy(&output.stdout);
-        assert!(is_session_leader(&stat), "{stat}");
-    }
 }

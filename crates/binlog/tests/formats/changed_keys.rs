@@ -13,14 +13,11 @@ const KEYS: &str = include_str!("../../testdata/keys-9.7.hex");
 
 /// Returns the events listed under `title` in the test data.
 fn transaction(title: &str) -> Vec<u8> {
-    let byte = |pair: &[u8]| u8::from_str_radix(str::from_utf8(pair).unwrap(), 16).unwrap();
     let mut lines = KEYS.lines();
     let is_title = |line: &str| line.strip_prefix("# ") == Some(title);
     assert!(lines.any(is_title), "{title}");
     let events = lines.take_while(|line| !line.starts_with('#'));
-    events
-        .flat_map(|line| line.as_bytes().chunks(2).map(byte))
-        .collect()
+    events.flat_map(|line| hex::decode(line).unwrap()).collect()
 }
 
 /// Returns a table whose key has a column of each supported type.

@@ -13,7 +13,6 @@ const ROWS: &str = include_str!("../../testdata/rows-9.7.hex");
 /// Returns the events of the recorded statement that starts with `statement`, and the affected rows
 /// and last insert id of its response.
 fn transaction(statement: &str) -> (Vec<u8>, [u64; 2]) {
-    let byte = |pair: &[u8]| u8::from_str_radix(str::from_utf8(pair).unwrap(), 16).unwrap();
     let mut lines = ROWS.lines();
     let title = lines
         .find(|line| {
@@ -29,7 +28,7 @@ fn transaction(statement: &str) -> (Vec<u8>, [u64; 2]) {
         .filter_map(|word| word.parse().ok())
         .collect();
     let events = lines.take_while(|line| !line.starts_with('#'));
-    let bytes = events.flat_map(|line| line.as_bytes().chunks(2).map(byte));
+    let bytes = events.flat_map(|line| hex::decode(line).unwrap());
     (bytes.collect(), numbers.try_into().unwrap())
 }
 

@@ -41,8 +41,7 @@ fn samples() -> Vec<Sample> {
     let mut samples: Vec<Sample> = Vec::new();
     let lines = RECORDINGS.into_iter().flat_map(str::lines);
     for line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {
-        let byte = |at: usize| u8::from_str_radix(&line[at..at + 2], 16).expect("a hex byte");
-        let event: Vec<u8> = (0..line.len()).step_by(2).map(byte).collect();
+        let event = hex::decode(line).expect("a hex line");
         match samples.last_mut() {
             Some(sample) if event[TYPE_OFFSET] != GTID_TYPE => sample.push(event),
             _ => samples.push(vec![event]),

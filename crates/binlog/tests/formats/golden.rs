@@ -12,10 +12,9 @@ use quorate_binlog::{
 const DUMP: &str = include_str!("../../testdata/dump-9.7.hex");
 
 fn raw_events() -> Vec<Bytes> {
-    let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).unwrap(), 16).unwrap();
     DUMP.lines()
         .filter(|line| !line.starts_with('#'))
-        .map(|line| line.as_bytes().chunks(2).map(byte).collect())
+        .map(|line| hex::decode(line).unwrap().into())
         .collect()
 }
 

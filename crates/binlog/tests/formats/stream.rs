@@ -226,7 +226,7 @@ fn generated_stream_events_round_trip() {
 fn heartbeat_and_rotate_match_real_server() {
     let dump = include_str!("../../testdata/dump-9.7.hex");
     let has = |bytes: Bytes| {
-        let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex = hex::encode(bytes);
         dump.lines().any(|line| line == hex)
     };
     assert!(has(heartbeat_v2("binlog.000002", 745, 1, CRC)));

@@ -18,8 +18,7 @@ pub struct InterruptListener {
 
 impl InterruptListener {
     pub fn new() -> std::io::Result<Self> {
-        let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-        let hangup = match ignores_hangup(&status) {
+        let hangup = match ignores_hangup() {
             true => None,
             false => Some(signal(SignalKind::hangup())?),
         };
@@ -95,22 +94,8 @@ pub async fn run_interruptible<T: Send + 'static>(
     }
 }
 
-/// Returns true if the contents of `/proc/self/status` show SIGHUP as ignored. It is signal 1, the
-/// lowest bit of the `SigIgn` mask.
-fn ignores_hangup(status: &str) -> bool {
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-    mask.is_some_and(|mask| mask & 1 != 0)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn detects_nohup() {
-        assert!(ignores_hangup("Name:\tq\nSigIgn:\t0000000000001001\n"));
-        assert!(!ignores_hangup("Name:\tq\nSigIgn:\t0000000000001000\n"));
-        assert!(!ignores_hangup(""));
-    }
+/// Returns whether this process ignores SIGHUP. It is signal 1, the lowest bit of the mask.
+fn ignores_hangup() -> bool {
+    let stat = procfs::process::Process::myself().and_then(|process| process.stat());
+    stat.is_ok_and(|stat| stat.sigignore & 1 != 0)
 }

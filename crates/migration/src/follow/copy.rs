@@ -264,8 +264,7 @@ async fn find_source_problems(
     let describe = |error: &anyhow::Error| format!("The source cannot be followed: {error:#}.");
     let mut problems: Vec<_> = errors.iter().map(describe).collect();
     if let Some(zone) = time_zone {
-        let digits: Vec<_> = zone.bytes().map(|byte| format!("{byte:02x}")).collect();
-        let name = format!("_utf8mb4 X'{}'", digits.concat());
+        let name = format!("_utf8mb4 X'{}'", hex::encode(zone));
         let sql = format!("SELECT CONVERT_TZ('2026-01-15', '+00:00', {name})");
         let converted = session.run("look up a time zone", &sql).await?;
         if converted.scalar().is_none() {

@@ -42,8 +42,7 @@ pub(crate) fn split_list(list: &str) -> Vec<String> {
 
 /// Formats `bytes` as a hexadecimal SQL literal with a character set introducer.
 pub(crate) fn hex_literal(character_set: &str, bytes: impl AsRef<[u8]>) -> String {
-    let digits = bytes.as_ref().iter().map(|byte| format!("{byte:02x}"));
-    format!("_{character_set} X'{}'", digits.collect::<String>())
+    format!("_{character_set} X'{}'", hex::encode(bytes))
 }
 
 #[cfg(test)]

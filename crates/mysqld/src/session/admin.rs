@@ -625,5 +625,5 @@ pub fn comma_list(items: impl IntoIterator<Item = String>) -> String {
 
 /// Encodes bytes as uppercase hex, like MySQL's `HEX()`.
 pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02X}")).collect()
+    hex::encode_upper(bytes)
 }

@@ -55,12 +55,7 @@ pub(crate) fn hash_literal(password: &str, format: HashFormat) -> io::Result<Str
 
 /// Returns whether `stored_hash`, a hex-encoded `caching_sha2_password` hash, matches `password`.
 pub(crate) fn verify_sha2(password: &str, stored_hash: &str) -> bool {
-    let byte = |i| {
-        stored_hash
-            .get(i..i + 2)
-            .and_then(|hex| u8::from_str_radix(hex, 16).ok())
-    };
-    let stored_hash: Option<Vec<u8>> = (0..stored_hash.len()).step_by(2).map(byte).collect();
+    let stored_hash = hex::decode(stored_hash).ok();
     // The hash starts with its format, the thousands of rounds as three hex digits, `$`, and the salt.
     let rehash = |stored_hash: &[u8]| {
         // Another plugin's hash could be misread as millions of rounds.

@@ -6,8 +6,6 @@ use quorate_types::Secret;
 use quorate_wire::v1::ProxyAccountReply;
 use ring::{digest, hmac};
 
-use super::tickets::to_hex;
-
 /// The longest password that mysqld accepts. The time for hashing grows with the square of the length.
 const PASSWORD_BYTES_MAX: usize = 256;
 
@@ -19,7 +17,7 @@ pub(super) fn without_hashes(account: ClientAccount) -> ProxyAccountReply {
         } else {
             &[]
         };
-        to_hex(digest::digest(&digest::SHA256, salted).as_ref())
+        hex::encode(digest::digest(&digest::SHA256, salted).as_ref())
     };
     ProxyAccountReply {
         password_digests: account.password_hashes.iter().map(conceal).collect(),

@@ -28,11 +28,6 @@ fn alter_message(claim: &str, alteration: &SchemaChangeSpec) -> String {
     })
 }
 
-pub(super) fn to_hex(bytes: &[u8]) -> String {
-    let digits: Vec<_> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-    digits.concat()
-}
-
 impl TicketKey {
     /// Uses all internal passwords, so that a ticket helps to guess none unless all are weak.
     pub(super) fn new(cluster: ClusterId, secrets: &Secrets) -> Self {
@@ -63,7 +58,7 @@ impl TicketKey {
     ) -> String {
         let claim = format!("{start_by_ms} {ticket}");
         let tag = hmac::sign(&self.0, alter_message(&claim, alteration).as_bytes());
-        format!("{} {claim}", to_hex(tag.as_ref()))
+        format!("{} {claim}", hex::encode(tag.as_ref()))
     }
 
     /// Returns the ticket and the time that [`Self::sign_alter`] has signed for this change.
@@ -73,8 +68,7 @@ impl TicketKey {
         alteration: &SchemaChangeSpec,
     ) -> Option<(&'t str, u64)> {
         let (tag, claim) = signed.split_once(' ')?;
-        let byte = |at| u8::from_str_radix(tag.get(at..at + 2)?, 16).ok();
-        let tag: Vec<u8> = (0..tag.len()).step_by(2).map(byte).collect::<Option<_>>()?;
+        let tag = hex::decode(tag).ok()?;
         hmac::verify(&self.0, alter_message(claim, alteration).as_bytes(), &tag).ok()?;
         let (start_by_ms, ticket) = claim.split_once(' ')?;
         Some((ticket, start_by_ms.parse().ok()?))

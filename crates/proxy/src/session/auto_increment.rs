@@ -1,8 +1,6 @@
 //! Determines from a table's definition whether an insert generated its id, and so changed
 //! `LAST_INSERT_ID()`.
 
-use std::fmt::Write as _;
-
 use quorate_binlog::TableAffectedRows;
 
 use super::server::BackendSession;
@@ -35,14 +33,7 @@ fn auto_increment_sql(schema: Option<&[u8]>, table: &[u8]) -> String {
 
 /// Returns an SQL expression for a name that means the same in every character set and SQL mode.
 fn name_literal(name: &[u8]) -> String {
-    format!("CONVERT(X'{}' USING utf8mb4)", hex(name))
-}
-
-fn hex(name: &[u8]) -> String {
-    name.iter().fold(String::new(), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
+    format!("CONVERT(X'{}' USING utf8mb4)", hex::encode(name))
 }
 
 impl AutoIncrementInfo {
@@ -97,13 +88,11 @@ impl AutoIncrementInfo {
         let column_count = fields.next()?.parse().ok()?;
         let position: usize = fields.next()?.parse().ok()?;
         let is_unsigned = fields.next()? == "1";
-        let digits = fields.next().unwrap_or_default().as_bytes().chunks(2);
-        let byte = |pair: &[u8]| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok();
         Some(Self {
             column_count,
             column: position.checked_sub(1),
             is_unsigned,
-            name: digits.map(byte).collect::<Option<_>>()?,
+            name: hex::decode(fields.next().unwrap_or_default()).ok()?,
         })
     }
 }

@@ -1,5 +1,6 @@
 //! Finds a size of the buffer pool with which mysqld starts, but which cannot be meant.
 
+use procfs::{Current, Meminfo};
 use quorate_client::output::size::format_size;
 use quorate_config::Config;
 use quorate_mysqld::{PreflightFinding, Severity};
@@ -8,15 +9,8 @@ use quorate_mysqld::{PreflightFinding, Severity};
 const BYTES_MIN: u64 = 5 << 20;
 
 pub(crate) fn check(config: &Config) -> Option<PreflightFinding> {
-    let meminfo = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let total_kib = meminfo
-        .strip_prefix("MemTotal:")
-        .and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok());
-    check_size(
-        config.mysqld.buffer_pool,
-        total_kib.map_or(u64::MAX, |kib| kib << 10),
-    )
-    .filter(|_| !config.witness)
+    let memory_bytes = Meminfo::current().map_or(u64::MAX, |memory| memory.mem_total);
+    check_size(config.mysqld.buffer_pool, memory_bytes).filter(|_| !config.witness)
 }
 
 fn check_size(bytes: u64, memory_bytes: u64) -> Option<PreflightFinding> {

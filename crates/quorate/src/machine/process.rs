@@ -65,11 +65,9 @@ impl LocalProcess {
     /// Returns whether the process is running. An exited process stays in `/proc` as a zombie until
     /// its parent reaps it.
     pub(crate) fn is_alive(&self) -> bool {
-        let stat = std::fs::read_to_string(self.proc_path("stat")).unwrap_or_default();
-        let state = stat
-            .rsplit_once(") ")
-            .and_then(|(_, rest)| rest.chars().next());
-        state.is_some_and(|state| !matches!(state, 'Z' | 'X'))
+        let process = procfs::process::Process::new(self.id.as_raw_nonzero().get());
+        let stat = process.and_then(|process| process.stat());
+        stat.is_ok_and(|stat| !matches!(stat.state, 'Z' | 'X'))
     }
 
     pub(crate) fn signal(&self, signal: Signal) -> anyhow::Result<()> {

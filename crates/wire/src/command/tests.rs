@@ -387,8 +387,7 @@ fn payload_encodings_match_golden_files() {
         let golden = std::fs::read_to_string(file).unwrap();
         let command = sample(kind);
         let bytes = encode_command(&command);
-        let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-        assert_eq!(hex, golden.trim(), "testdata/{kind}.hex");
+        assert_eq!(hex::encode(&bytes), golden.trim(), "testdata/{kind}.hex");
         assert_eq!(decode_command(bytes).unwrap(), command, "{kind}");
     }
 }

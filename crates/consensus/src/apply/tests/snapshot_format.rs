@@ -63,7 +63,6 @@ fn sample_snapshot() -> Snapshot {
 fn snapshot_encoding_matches_released_version() {
     let snapshot = sample_snapshot();
     let bytes = snapshot.encode();
-    let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-    assert_eq!(hex, GOLDEN_SNAPSHOT);
+    assert_eq!(hex::encode(&bytes), GOLDEN_SNAPSHOT);
     assert_eq!(Snapshot::decode(&bytes).unwrap(), snapshot);
 }

@@ -359,7 +359,7 @@ impl HealthEvaluator {
         }
         self.clone_limiter.record_clone(now);
         self.applier_stopped_at = Some(now);
-        let reason = applier::clone_reason(error, self.node, &observed.cluster);
+        let reason = applier::clone_reason(error);
         Some(HealthAssessment::needs_clone(
             CloneRequiredReason::Suspect,
             reason,
@@ -383,7 +383,7 @@ impl HealthEvaluator {
             return None;
         }
         self.retry_started_at = None;
-        let reason = applier::clone_reason(error, self.node, &observed.cluster);
+        let reason = applier::clone_reason(error);
         Some(HealthAssessment::needs_clone(
             CloneRequiredReason::Suspect,
             reason,

@@ -2,15 +2,10 @@
 //!
 //! Such a replica holds a valid prefix of the log. It is replaced by a clone only while another server can be the
 //! donor. Repeated clones are rate-limited, unless the cluster has no other replica to fail over to.
-//!
-//! The status messages built here must contain MySQL's error text unchanged. Other nodes, including
-//! older releases, search them for the failed GTID with `parse_failed_gtid`, which looks for the
-//! first `transaction '`.
 
 use std::time::Duration;
 
 use quorate_mysqld::{AdminSession, AdminSessionError, Version};
-use quorate_replication::parse_failed_gtid;
 use quorate_types::{ClusterView, NodeId, NodeView, Role};
 use tokio::time::Instant;
 
@@ -129,22 +124,9 @@ pub(crate) fn blocked_without_donor(error: &str, own: NodeId) -> String {
     )
 }
 
-/// Returns the reason for cloning a blocked replica. It lists other replicas that fail on the same
-/// transaction, which suggests that the transaction is at fault and not their data.
-pub(crate) fn clone_reason(error: &str, own: NodeId, view: &ClusterView) -> String {
-    let mut others = Vec::new();
-    if let Some(gtid) = parse_failed_gtid(error) {
-        let nodes = view.nodes.iter().filter(|(id, _)| **id != own);
-        let same = nodes.filter(|(_, node)| parse_failed_gtid(&node.message) == Some(gtid));
-        others.extend(same.map(|(id, _)| format!("node {id}")));
-    }
-    match others.is_empty() {
-        true => format!("the server cannot apply an accepted transaction: {error}"),
-        false => format!(
-            "the server cannot apply an accepted transaction, nor can {}: {error}",
-            others.join(", ")
-        ),
-    }
+/// Returns the reason for cloning a blocked replica.
+pub(crate) fn clone_reason(error: &str) -> String {
+    format!("the server cannot apply an accepted transaction: {error}")
 }
 
 /// Kills the sessions that may block a stalled applier.
@@ -160,28 +142,6 @@ pub(crate) async fn kill_blockers(session: &mut AdminSession) -> Result<(), Admi
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::cluster;
-
-    const ERROR: &str = "Worker 1 failed executing transaction '3e11fa47-71ca-11e1-9e33-c80aa9429562:5' at \
-                         source log binlog.000002, end_log_pos 345; Could not execute Update_rows event on \
-                         table app.a; Duplicate entry '3' for key 'a.f'";
-
-    #[test]
-    fn reason_lists_replicas_blocked_on_same_transaction() {
-        let view = |message: &str| {
-            let peer = NodeView {
-                message: message.to_owned(),
-                ..NodeView::default()
-            };
-            cluster([NodeView::default(), peer.clone(), peer])
-        };
-        let both = clone_reason(ERROR, NodeId(3), &view(ERROR));
-        assert!(both.contains("nor can node 2: Worker 1"), "{both}");
-        let own = clone_reason(ERROR, NodeId(3), &view("it lags"));
-        assert!(own.starts_with("the server cannot apply an accepted transaction: Worker"));
-        let none = clone_reason("error 1236", NodeId(3), &view("error 1236"));
-        assert!(!none.contains("node 2"), "{none}");
-    }
 
     #[test]
     fn rate_limits_clones_after_first_three() {

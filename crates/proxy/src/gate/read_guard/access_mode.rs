@@ -87,10 +87,8 @@ impl AccessModeGuard {
     /// `nonce` must be unique to the session and unpredictable, so that no stored procedure
     /// contains the XID. Dynamic SQL cannot execute XA statements.
     pub(super) fn new(nonce: &[u8]) -> Self {
-        let bytes = b"quorate".iter().chain(nonce);
-        let digits: Vec<String> = bytes.map(|byte| format!("{byte:02x}")).collect();
         Self {
-            xid: format!("X'{}'", digits.concat()),
+            xid: format!("X'{}'", hex::encode([b"quorate", nonce].concat())),
             ..Self::default()
         }
     }

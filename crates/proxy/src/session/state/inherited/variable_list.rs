@@ -129,8 +129,7 @@ impl InheritedVariable {
         let literal = if value == b"NULL" || !value.is_empty() && value.iter().all(is_numeric) {
             String::from_utf8_lossy(value).into_owned()
         } else {
-            let digits: Vec<_> = value.iter().map(|byte| format!("{byte:02x}")).collect();
-            format!("_utf8mb4 X'{}'", digits.concat())
+            format!("_utf8mb4 X'{}'", hex::encode(value))
         };
         format!("SET SESSION {} = {literal}", self.name).into_bytes()
     }
