@@ -76,8 +76,8 @@ pub(crate) struct ClientHandshake {
 impl ClientHandshake {
     /// Returns whether TLS or compression hides the packets that follow.
     pub(crate) fn is_opaque(&self) -> bool {
-        let flags = self.first_capabilities.unwrap_or_default();
-        !self.has_tls && flags & OPAQUE_CAPABILITIES != 0
+        let flags = self.login[HEADER_BYTES..].first_chunk().copied();
+        !self.has_tls && flags.map_or(0, u32::from_le_bytes) & OPAQUE_CAPABILITIES != 0
     }
 
     /// Adds capability flags to those that the client requested from the server.

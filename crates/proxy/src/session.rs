@@ -379,7 +379,7 @@ impl<'s, 'p> ClientSession<'s, 'p> {
             return reject_unsent(relay, &command.packet, error).await;
         }
         let payload = &command.packet[HEADER_BYTES..];
-        if payload.first() == Some(&COM_BINLOG_DUMP) {
+        if payload.first() == Some(&COM_BINLOG_DUMP) && relay.proxy.parts.frontend.keeps_sessions {
             let error = |sequence| error_packet::not_routed(sequence, NO_BINLOG_POSITION);
             return reject_unsent(relay, &command.packet, error).await;
         }

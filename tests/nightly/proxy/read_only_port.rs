@@ -102,6 +102,14 @@ async fn refuses_writes_even_when_the_primary_serves_it() {
     let port = cluster.node(replica).ports.read_only;
     wait_until_served_by(&cluster, port, replica).await;
     let on_replica = run_scripts(&mysql, port, &["--ssl-mode=REQUIRED"], SESSION_SCRIPTS);
+    // A port without a certificate relays compressed sessions.
+    for algorithm in ["zlib", "zstd"] {
+        let option = format!("--compression-algorithms={algorithm}");
+        for tls in ["--ssl-mode=REQUIRED", "--ssl-mode=DISABLED"] {
+            let results = run_scripts(&mysql, port, &[tls, &option], SESSION_SCRIPTS);
+            assert_eq!(results, on_replica);
+        }
+    }
 
     for other in cluster.others(primary) {
         run_sql(&cluster, other, &[MAKE_UNHEALTHY]).await;

@@ -96,6 +96,12 @@ impl ClientAccount {
         self.peer.is_none()
     }
 
+    /// Overwrites the client's authentication response, which for some plugins is the password itself.
+    pub(crate) fn forget_proof(&mut self) {
+        self.proof.response.fill(0);
+        self.login.auth = Bytes::new();
+    }
+
     /// Returns whether the password is empty or is in the cache.
     pub(crate) fn is_password_known(&self, passwords: &PasswordCache) -> bool {
         self.proof.response.is_empty() || passwords.find(&self.login.user, &self.proof).is_some()

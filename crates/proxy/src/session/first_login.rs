@@ -49,7 +49,8 @@ pub(super) async fn log_in(
     let id = session.id;
     let mut greeting = first_greeting(relay).await?;
     let is_full = error_code(&greeting[HEADER_BYTES..]) == Some(ER_CON_COUNT_ERROR);
-    let is_reserved = is_full && may_reserve;
+    // Without a certificate, the login may be unreadable.
+    let is_reserved = is_full && may_reserve && frontend.tls.is_some();
     if is_reserved {
         greeting = reserved_greeting(relay).await.unwrap_or(greeting);
     }
@@ -106,7 +107,7 @@ async fn complete(
     client_capabilities: u32,
 ) -> Result<ClientAccount, CloseReason> {
     let proxy = relay.proxy;
-    let (account, changed_server) = match outcome {
+    let (mut account, changed_server) = match outcome {
         AuthOutcome::Success(account, ok) => {
             relay
                 .server
@@ -129,6 +130,9 @@ async fn complete(
     };
     account.keep_password(&proxy.migration.passwords);
     relay.tracker.on_login(&account);
+    if !proxy.parts.frontend.keeps_sessions {
+        account.forget_proof();
+    }
     if changed_server {
         relay.state_mut().on_migrated();
     }
@@ -328,7 +332,7 @@ async fn find_password(
             false => relay.proxy.migration.passwords.find(user, proof),
         };
     }
-    if login.password.is_none() {
+    if login.password.is_none() && relay.proxy.migration.passwords.is_enabled() {
         let request = login.request_password(&mut relay.client.io, &mut relay.tracker);
         request.await.map_err(CloseReason::client_io)?;
     }

@@ -34,7 +34,7 @@ pub(super) async fn forward(relay: &mut SessionRelay<'_>, login: &[u8]) -> Close
         metrics: port.metrics(proxy),
         commit_notifier: is_writable.then(|| CommitNotifier::new(&proxy.commit_tracker)),
     };
-    let lost = relay.server_lost();
+    let lost = proxy.wait_until_backend_lost(served_by);
     CloseReason::Silent(tokio::select! {
         biased;
         () = rare_event(lost) => port.server_lost_error().0,

@@ -30,7 +30,8 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         let (mut opaque_nodes, mut is_server_idle) = (BTreeSet::new(), false);
         let mut slow_nodes = BTreeSet::new();
         loop {
-            let is_last = Instant::now() >= deadline;
+            let paused_at = Instant::now();
+            let is_last = paused_at >= deadline;
             let are_idle = self
                 .connections
                 .hold_until_idle(epoch, is_last, &mut opaque_nodes, &mut slow_nodes)
@@ -46,7 +47,8 @@ impl<N: Net, H: Host> JobRunner<N, H> {
             }
             self.connections.resume(epoch, &opaque_nodes);
             if opaque_nodes.is_empty() {
-                sleep_until(deadline.min(Instant::now() + RETRY_INTERVAL)).await;
+                let interval = RETRY_INTERVAL.max(paused_at.elapsed() * 2);
+                sleep_until(deadline.min(Instant::now() + interval)).await;
                 continue;
             }
             // The proxies cannot inspect these sessions, so ask mysqld. Under load, some of them

@@ -194,6 +194,21 @@ async fn closes_without_error_under_tls_passthrough() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn opaque_session_is_relayed_until_its_replica_lags() {
+    const CLIENT_COMPRESS: u32 = 1 << 5;
+    for capabilities in [CLIENT_SSL, CLIENT_COMPRESS, CLIENT_SSL | CLIENT_COMPRESS] {
+        let cluster = with_replicas(7, 0).await;
+        let mut client = cluster.read_only(2).await;
+        assert_eq!(client.read_greeting_node().await, 2);
+        client.round_trip(&login_packet(1, capabilities, b"")).await;
+        client.round_trip(b"no packet").await;
+        cluster.make_replica(2, 1_000_000, 7);
+        let closed = timeout(Duration::from_millis(1), client.read_to_end()).await;
+        assert_eq!(closed.unwrap(), b"");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn pause_delays_new_connections_only() {
     let cluster = with_primary().await;
     let mut old = cluster.read_write(1).await;
