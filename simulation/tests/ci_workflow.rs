@@ -83,6 +83,7 @@ fn build_step_names_this_package_and_keeps_its_rustflags() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn job_passes_without_a_mutation() {
     let job = Job::new("");
     for id in ["scenarios", "seeds"] {

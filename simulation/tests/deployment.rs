@@ -27,6 +27,7 @@ fn example_with_a_witness_fails_over_in_time() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn election_timeout_must_exceed_the_round_trip() {
     let file = |min: u64| {
         format!(
@@ -41,6 +42,7 @@ fn election_timeout_must_exceed_the_round_trip() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn each_unmet_expectation_is_reported() {
     let text = "[[fault]]\nkind = 'crash'\nnodes = [2, 3]\nlasts = '2s'\nwrites_resume_within = '1s'\nwrites_stop = false\n\
         [[fault]]\nkind = 'freeze'\nnodes = ['primary']\nlasts = '2s'\nprimary_stays = true";

@@ -23,6 +23,7 @@ fn trace(seed: u64) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn same_seed_produces_same_cluster_trace() {
     for seed in [3, 4] {
         let summary = run(seed);
@@ -36,6 +37,7 @@ fn same_seed_produces_same_cluster_trace() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn replay_runs_the_selected_scenario() {
     let replayed = sim(&["replay", "2", "--scenario", "isolated-primary"]);
     assert!(replayed.status.success());

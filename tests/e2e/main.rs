@@ -1,4 +1,5 @@
-//! Short end-to-end tests on real clusters, grouped by feature. The long ones are in `tests/nightly`.
+//! Short end-to-end tests on real clusters, grouped by feature. One quick case of each feature runs by default.
+//! The long tier has the ignored ones, and `tests/nightly`.
 //!
 //! Each cluster holds a machine-wide lock, so the tests run one at a time.
 

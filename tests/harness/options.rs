@@ -19,7 +19,7 @@ pub struct ClusterOptions {
     /// Their feed and HTTP ports then listen on an address that Quorate treats as non-loopback.
     pub certs: bool,
     /// Whether the application ports have a certificate, as `quorate init` configures them, so that sessions migrate. If
-    /// not, and `config` names none either, the ports only forward bytes.
+    /// not, and `config` names none either, no session migrates.
     pub port_certificate: bool,
     /// Additional environment variables for every sidecar and the mysqld that it starts.
     pub environment: Vec<(String, String)>,

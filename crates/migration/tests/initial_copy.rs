@@ -411,6 +411,7 @@ async fn one_report_lists_settings_and_rejected_objects() {
 }
 
 #[tokio::test]
+#[ignore = "long tier"]
 async fn failed_copy_resumes_and_keeps_only_unchanged_chunks() {
     // The tables are copied from the largest to the smallest, so `wide` fails last. Its rows are
     // too large for the target only as SQL text. `big` has two chunks, of 100,000 and 1,000 rows within one tenant.
@@ -521,6 +522,7 @@ async fn assert_library_is_refused(pair: &mut ServerPair) {
 }
 
 #[tokio::test]
+#[ignore = "long tier"]
 async fn concurrent_ddl_and_prepared_transaction_fail_the_copy() {
     // The account has no BACKUP_ADMIN, so the copy cannot block DDL.
     let statements =

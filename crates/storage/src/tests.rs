@@ -219,6 +219,7 @@ fn purged_space_is_reused() {
 /// Purges like the node's retention does: whenever the log exceeds its limit by 1/64, the excess is
 /// removed.
 #[test]
+#[ignore = "long tier"]
 fn disk_usage_stays_below_three_times_retained_size() {
     // Large enough to outweigh the few spare 8 MiB segments that sled always keeps.
     const RETAINED: u64 = 128 << 20;

@@ -18,6 +18,7 @@ fn assert_holds(bounds: &Bounds) {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn small_bounds_are_safe_and_live() {
     for bounds in SMALL {
         assert_holds(bounds);
@@ -35,6 +36,7 @@ fn large_bounds_are_safe_and_live() {
 
 /// Each disabled rule must produce a counterexample. Covers threat R2.
 #[test]
+#[ignore = "long tier"]
 fn disabled_rules_produce_counterexamples() {
     for (omission, bounds) in DISABLED_RULE_CASES {
         let with_all_rules = check(bounds, None);

@@ -109,6 +109,7 @@ async fn isolate_primary() -> Result<(), TimingFailure> {
 /// Uses long election timeouts, so that the lease expires long before any election and the epoch
 /// survives the partition.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn new_session_sees_the_final_outcome_of_lost_sessions() {
     let timing = "election_min_ms = 6000\nelection_max_ms = 12000\nquorum_loss_probe_ms = 40000\n"
         .to_owned();
@@ -223,6 +224,7 @@ async fn pending_commits_of_a_deposed_primary_are_discarded() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long tier"]
 async fn leader_that_cannot_receive_is_replaced() {
     let cluster = Cluster::start("one_way", BINARY, ClusterOptions::default()).await;
     let old = cluster.wait_for_primary(TIMEOUT).await;

@@ -39,6 +39,7 @@ const FAULTS: [Fault; 5] = [
 ];
 
 #[test]
+#[ignore = "long tier"]
 fn primary_is_replaced_and_rejoins() {
     retry_on_cpu_steal(run_all_faults);
 }

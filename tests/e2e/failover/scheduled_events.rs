@@ -55,6 +55,7 @@ async fn assert_same_events(cluster: &Cluster, primary: NodeId, statuses: &str, 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long tier"]
 async fn disabled_and_finished_events_stay_off() {
     let mut cluster = Cluster::start("scheduled-events", BINARY, ClusterOptions::default()).await;
     let first = cluster.wait_for_primary(TIMEOUT).await;
@@ -96,6 +97,7 @@ async fn disabled_and_finished_events_stay_off() {
 
 /// With a witness as the third node, the donor is the primary.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long tier"]
 async fn clone_of_the_primary_has_no_enabled_event() {
     let options = ClusterOptions {
         witness: Some(3),

@@ -25,6 +25,7 @@ const CLEAN_SHUTDOWN: &str = "Shutdown complete";
 const CRASH_RECOVERY: [&str; 2] = ["Starting crash recovery", "crash recovery finished"];
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long tier"]
 async fn node_hands_over_before_it_exits() {
     let binary = BINARY;
     let mut cluster = Cluster::start("sigterm", binary, ClusterOptions::default()).await;

@@ -35,6 +35,7 @@ fn pauses_writes_for_less_than_a_second() {
 
 /// Otherwise the first commit would wait until mysqld has read the whole file for capture.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long tier"]
 async fn new_primary_does_not_continue_a_large_binlog_file() {
     let cluster = Cluster::start("large-binlog", BINARY, ClusterOptions::default()).await;
     let first = cluster.wait_for_primary(TIMEOUT).await;

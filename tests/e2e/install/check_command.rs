@@ -17,6 +17,7 @@ const EXPECTED_WARNINGS: &[&str] = &[
 ];
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn reports_problems_and_sets_the_exit_code() {
     let binary = BINARY;
     let mut cluster = Cluster::start("check", binary, ClusterOptions::default()).await;

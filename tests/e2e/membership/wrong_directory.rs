@@ -83,6 +83,7 @@ async fn assert_bootstrap_refused(cluster: &Cluster, id: NodeId, fragments: &[&s
 
 /// Covers threat R6 in `docs/develop/threats.md`: bootstrapping twice must not create two clusters.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn second_bootstrap_is_refused() {
     let mut cluster = Cluster::start("second_bootstrap", BINARY, ClusterOptions::default()).await;
     let primary = cluster.wait_for_primary(Duration::from_secs(10)).await;
@@ -147,6 +148,7 @@ async fn restore_snapshot(cluster: &mut Cluster, id: NodeId, snapshot: &Path) {
 /// A commit is on two nodes. One of them is rolled back to an older snapshot, the other is killed,
 /// and the third node never received the commit. The two running nodes must not elect a primary.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn node_restored_from_a_snapshot_rejoins_as_a_new_member() {
     let mut cluster = Cluster::start("node_put_back", BINARY, ClusterOptions::default()).await;
     let primary = cluster.wait_for_primary(Duration::from_secs(10)).await;
@@ -202,6 +204,7 @@ async fn node_restored_from_a_snapshot_rejoins_as_a_new_member() {
 /// Covers threat R20 in `docs/develop/threats.md`: a restored data directory still has the right
 /// incarnation.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn mismatched_datadir_is_not_started() {
     // By default the server would be cloned, which other tests cover.
     let options = ClusterOptions {

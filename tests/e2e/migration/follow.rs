@@ -40,6 +40,7 @@ const INSERT_ONE_MB: &str = "INSERT INTO app.large (k, w) WITH RECURSIVE n (i) A
                       WHERE i < 1000) SELECT i, RANDOM_BYTES(1000) FROM n";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn writes_move_into_the_cluster_and_back() {
     // The first start takes long, because two servers are cloned one after the other.
     let options = ClusterOptions {

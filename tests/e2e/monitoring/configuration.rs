@@ -32,6 +32,7 @@ async fn wait_for_report(cluster: &Cluster, id: NodeId, expected: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long tier"]
 async fn differences_are_reported_until_they_are_removed() {
     let cluster = Cluster::start("configuration", BINARY, ClusterOptions::default()).await;
     let first = cluster.wait_for_primary(TIMEOUT).await;

@@ -28,6 +28,7 @@ struct Fixture {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long tier"]
 async fn locks_and_snapshots_survive_the_lag_that_they_cause() {
     let (cluster, _certs) =
         Cluster::start_with_session_migration("stable-views", BINARY, CONFIG).await;

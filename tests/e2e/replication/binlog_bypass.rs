@@ -67,6 +67,7 @@ fn assert_refused_or_closed(result: Result<(), SqlError>, case: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "long tier"]
 async fn ports_acknowledge_no_unlogged_write() {
     let (cluster, split_ports, _certs) =
         Cluster::start_with_split_ports("binlog-bypass", BINARY).await;

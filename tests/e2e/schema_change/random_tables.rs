@@ -5,6 +5,7 @@ use quorate_tests::run_random_test;
 const TABLES: &str = env!("CARGO_BIN_EXE_tables");
 
 #[test]
+#[ignore = "long tier"]
 fn result_matches_plain_alter() {
     run_random_test(
         TABLES,
@@ -13,6 +14,7 @@ fn result_matches_plain_alter() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn prefix_keys_need_no_large_sort() {
     run_random_test(
         TABLES,

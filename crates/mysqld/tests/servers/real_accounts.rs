@@ -48,6 +48,7 @@ fn password(user: &str, host: &str) -> Secret {
 }
 
 #[tokio::test]
+#[ignore = "long tier"]
 async fn predicts_account_that_mysqld_chooses() {
     let fixture = ServerFixture::new().await;
     let (_process, mut root) = fixture.start_writable(&[]).await;

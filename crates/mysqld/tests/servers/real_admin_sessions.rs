@@ -142,6 +142,7 @@ async fn application_settings_do_not_break_admin_sessions() {
 
 /// The node resets its accounts after a rejection, but not after a timeout.
 #[tokio::test]
+#[ignore = "long tier"]
 async fn first_login_is_not_retried_for_an_unusable_account() {
     let fixture = ServerFixture::new().await;
     let statements = [

@@ -487,6 +487,7 @@ async fn application_uses_plain_tcp_and_creates_triggers() {
 }
 
 #[tokio::test]
+#[ignore = "long tier"]
 async fn refuses_newer_series_after_unclean_shutdown() {
     let fixture = ServerFixture::new().await;
     let host = &fixture.host;

@@ -78,6 +78,7 @@ async fn accounts_pass_password_policy_and_log_no_password() {
 }
 
 #[tokio::test]
+#[ignore = "long tier"]
 async fn renumbers_binlog_files_before_limit() {
     let fixture = ServerFixture::new().await;
     let host = &fixture.host;

@@ -70,6 +70,7 @@ impl FormInstance {
 
 /// Covers threat A10.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long tier"]
 async fn unaccepted_statement_leaves_no_trace_or_needs_clone() {
     let mut fixture = ServerFixture::new().await;
     // Most forms that require a clone use storage engines that are normally disabled.

@@ -155,7 +155,7 @@ fn cancellation() {
 }
 
 #[test]
-#[ignore = "takes minutes"]
+#[ignore = "long tier"]
 fn two_commands_at_any_pace() {
     search_all(
         Pace::ALL.into_iter().flat_map(|pace| scripts(2, pace)),
@@ -164,7 +164,7 @@ fn two_commands_at_any_pace() {
 }
 
 #[test]
-#[ignore = "takes minutes"]
+#[ignore = "long tier"]
 fn two_losses() {
     let is_early = |script: &Script| {
         let cancel = script

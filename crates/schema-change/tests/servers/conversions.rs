@@ -113,6 +113,7 @@ async fn copy_convertible(copier: &mut AdminSession, columns: &mut Vec<usize>) -
 }
 
 #[tokio::test]
+#[ignore = "long tier"]
 async fn online_change_converts_values_like_plain_alter() {
     let fixture = ServerFixture::new().await;
     let (process, mut root) = fixture.start_writable(&["CREATE DATABASE app"]).await;

@@ -201,6 +201,7 @@ async fn assert_keys_are_enforced(client: &mut AdminSession) {
 }
 
 #[tokio::test]
+#[ignore = "long tier"]
 async fn statements_in_the_manual_repair_each_interrupted_cutover() {
     const COLUMN_TYPE: &str = "SELECT DATA_TYPE FROM information_schema.COLUMNS \
          WHERE TABLE_SCHEMA = 'shop' AND TABLE_NAME = 'orders' AND COLUMN_NAME = 'n'";

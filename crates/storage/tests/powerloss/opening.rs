@@ -74,6 +74,7 @@ fn check_every_crash_point(store: &Path) -> u32 {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn store_survives_kill_at_any_point_while_opening() {
     let dir = tempfile::tempdir().unwrap();
     let crash_points = check_every_crash_point(dir.path());
