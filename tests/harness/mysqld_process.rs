@@ -32,6 +32,17 @@ impl MysqldProcess {
         let seed = seed.expect("failed to prepare the data directory template");
         seed.copy_to(datadir)
             .expect("failed to create the data directory");
+        Self::on_datadir(installation, datadir, socket, wrapper)
+    }
+
+    /// Like [`Self::prepare`], for a data directory that exists.
+    #[must_use]
+    pub fn on_datadir(
+        installation: &MysqlInstallation,
+        datadir: &Path,
+        socket: &Path,
+        wrapper: Option<&str>,
+    ) -> Self {
         let mut words = wrapper
             .map(OsString::from)
             .into_iter()

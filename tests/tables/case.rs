@@ -49,6 +49,17 @@ pub(crate) struct Case {
     /// With `--mode undo`, the seed of the mistake.
     #[serde(default)]
     pub(crate) mistake_seed: u64,
+    /// With `--mode replicate`, the whole case.
+    #[serde(default)]
+    pub(crate) script: Vec<Step>,
+}
+
+/// A statement of a script, which may fail.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Step {
+    /// 0 or 1.
+    pub(crate) session: usize,
+    pub(crate) sql: String,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -208,6 +219,10 @@ impl Case {
 impl fmt::Display for Case {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const PRINTED_ROWS: u64 = 4;
+        if !self.script.is_empty() {
+            let line = |step: &Step| writeln!(f, "/* {} */ {};", step.session, step.sql);
+            return self.script.iter().try_for_each(line);
+        }
         let options = self.schema_options.join(" ");
         writeln!(f, "CREATE DATABASE shop {options}; USE shop;")?;
         writeln!(f, "{};", self.set_sql(&self.create_settings))?;

@@ -11,7 +11,7 @@ use crate::session::{Response, Session, row_session};
 
 /// The views of `information_schema` that are compared: the name, the expression for the schema,
 /// and the columns that do not depend on statistics or on the time.
-const DICTIONARY: [(&str, &str, &str); 12] = [
+const DICTIONARY: [(&str, &str, &str); 14] = [
     (
         "TABLES",
         "TABLE_SCHEMA",
@@ -42,6 +42,12 @@ const DICTIONARY: [(&str, &str, &str); 12] = [
         "TRIGGERS",
         "TRIGGER_SCHEMA",
         "TRIGGER_NAME, EVENT_OBJECT_TABLE, ACTION_STATEMENT, SQL_MODE",
+    ),
+    ("VIEWS", "TABLE_SCHEMA", "TABLE_NAME, VIEW_DEFINITION"),
+    (
+        "ROUTINES",
+        "ROUTINE_SCHEMA",
+        "ROUTINE_NAME, ROUTINE_DEFINITION, ROUTINE_COMMENT, SQL_MODE",
     ),
     ("COLUMNS_EXTENSIONS", "TABLE_SCHEMA", "*"),
     ("TABLES_EXTENSIONS", "TABLE_SCHEMA", "*"),
@@ -125,6 +131,7 @@ pub(crate) async fn compare_case(
     if is_equal && !case.later.is_empty() {
         let is_comparable = |sql: &&String| versions.0 == 0 || !sql.contains(EXCHANGE);
         let mut later = SessionPair {
+            ignores_counters: false,
             expected: row_session(servers.expected, schema, case).await?,
             actual: row_session(servers.actual, schema, case).await?,
         };
@@ -180,7 +187,30 @@ pub(crate) async fn compare_tables(
         .await
 }
 
+/// Compares the definitions, the rows and the data dictionary, apart from the `AUTO_INCREMENT` counters, which a failed
+/// insert advances only on its own server.
+pub(crate) async fn compare_replicated(
+    servers: Servers<'_>,
+    schema: &str,
+) -> anyhow::Result<Vec<Difference>> {
+    let mut pair = SessionPair::inspect(servers, schema).await?;
+    pair.ignores_counters = true;
+    let mut differences = pair.compare_tables().await?;
+    if differences.is_empty() {
+        differences.extend(pair.compare_dictionary(schema).await?);
+    }
+    Ok(differences)
+}
+
+fn without_counter(definition: &str) -> String {
+    let (before, after) = definition
+        .split_once(" AUTO_INCREMENT=")
+        .unwrap_or((definition, ""));
+    before.to_owned() + after.trim_start_matches(|it: char| it.is_ascii_digit())
+}
+
 struct SessionPair {
+    ignores_counters: bool,
     expected: Session,
     actual: Session,
 }
@@ -194,6 +224,7 @@ impl SessionPair {
                 .await
         };
         Ok(Self {
+            ignores_counters: false,
             expected: open(servers.expected).await?,
             actual: open(servers.actual).await?,
         })
@@ -223,8 +254,13 @@ impl SessionPair {
         let mut differences = Vec::new();
         for (table, columns) in &tables {
             let (expected, actual) = self.attempt(&format!("SHOW CREATE TABLE {table}")).await?;
-            let [expected, actual] =
-                [expected, actual].map(|it| it.rows.concat().pop().unwrap_or(it.message));
+            let [expected, actual] = [expected, actual].map(|it| {
+                let definition = it.rows.concat().into_iter().nth(1).unwrap_or(it.message);
+                match self.ignores_counters {
+                    true => without_counter(&definition),
+                    false => definition,
+                }
+            });
             differences.extend(compare_definitions(&expected, &actual));
             differences.extend(self.compare_rows(table, columns).await?);
         }

@@ -3,11 +3,13 @@
 mod changes;
 mod dice;
 mod local_time;
+mod script;
 mod table;
 mod types;
 
 pub(crate) use self::dice::Dice;
 use self::local_time::add_local_times;
+pub(crate) use self::script::generate_script;
 use self::table::TableBuilder;
 use self::types::Kind;
 use crate::case::{Case, Change};

@@ -10,10 +10,8 @@ const LIST_INDEXES: &str = "SELECT TABLE_NAME, INDEX_NAME, COLUMN_NAME FROM info
     WHERE TABLE_SCHEMA = DATABASE() AND INDEX_TYPE = 'BTREE' AND IS_VISIBLE = 'YES' AND COLUMN_NAME IS NOT NULL \
     ORDER BY 1, 2, SEQ_IN_INDEX";
 
-/// Compares the columns of each index as that index returns them. Then empties the tables, and checks them.
-///
-/// No query returns the entries of a functional index, but `DELETE` leaves a wrong one behind for `CHECK TABLE` to find.
-pub(crate) async fn compare_and_empty_indexes(
+/// Compares the columns of each index as that index returns them.
+pub(crate) async fn compare_indexes(
     servers: Servers<'_>,
     schema: &str,
     case: &Case,
@@ -36,18 +34,37 @@ pub(crate) async fn compare_and_empty_indexes(
             ));
         }
     }
-    for session in [&mut expected, &mut actual] {
-        for table in session.run("SHOW TABLES").await?.concat() {
-            session
-                .attempt(&format!("DELETE FROM {}", quote_name(&table)))
-                .await?;
-        }
+    Ok(None)
+}
+
+/// Compares the indexes. Then empties the tables, and checks them.
+///
+/// No query returns the entries of a functional index, but `DELETE` leaves a wrong one behind for `CHECK TABLE` to find.
+pub(crate) async fn compare_and_empty_indexes(
+    servers: Servers<'_>,
+    schema: &str,
+    case: &Case,
+) -> anyhow::Result<Option<Difference>> {
+    if let Some(difference) = compare_indexes(servers, schema, case).await? {
+        return Ok(Some(difference));
+    }
+    for socket in [servers.expected, servers.actual] {
+        empty_tables(&mut session(socket, schema, case).await?).await?;
     }
     // MySQL's own `ALTER TABLE` builds an index in the zone of its session.
     match find_corruption(servers.expected, schema, case).await? {
         Some(_) => Ok(None),
         None => find_corruption(servers.actual, schema, case).await,
     }
+}
+
+pub(crate) async fn empty_tables(session: &mut Session) -> anyhow::Result<()> {
+    for table in session.run("SHOW TABLES").await?.concat() {
+        session
+            .attempt(&format!("DELETE FROM {}", quote_name(&table)))
+            .await?;
+    }
+    Ok(())
 }
 
 /// Runs `CHECK TABLE` on all tables of a schema.

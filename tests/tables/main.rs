@@ -1,5 +1,5 @@
 //! The random table test: checks that an online schema change, `quorate follow copy` and an undo give
-//! exactly MySQL's result.
+//! exactly MySQL's result, and that replicas and restores have exactly the primary's.
 //!
 //! It generates tables, rows and `ALTER TABLE` statements. It runs each case through Quorate and on
 //! a plain server, compares the two, and shrinks the cases that differ. See
@@ -13,6 +13,7 @@ mod generator;
 mod indexes;
 #[path = "../sessions/reference_server.rs"]
 mod reference_server;
+mod replicate;
 mod report;
 mod runner;
 mod session;

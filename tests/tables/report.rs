@@ -17,6 +17,7 @@ pub(crate) enum Outcome {
     Online,
     Copied,
     Undone,
+    Replicated,
     /// Only one side failed, or the case could not be completed.
     Aborted,
 }
@@ -77,11 +78,16 @@ impl Report {
         self.outcomes.iter().filter(|it| **it == outcome).count()
     }
 
-    /// Returns whether at least a tenth of the cases ran online, were copied or were undone. With fewer, the run
+    /// Returns whether at least a tenth of the cases ran online, or were copied, undone or replicated. With fewer, the run
     /// has mostly compared MySQL with itself.
     pub(crate) fn is_meaningful(&self) -> bool {
-        let exercised =
-            self.count(Outcome::Online) + self.count(Outcome::Copied) + self.count(Outcome::Undone);
+        let exercised = [
+            Outcome::Online,
+            Outcome::Copied,
+            Outcome::Undone,
+            Outcome::Replicated,
+        ];
+        let exercised: usize = exercised.map(|outcome| self.count(outcome)).iter().sum();
         exercised > 0 && exercised * 10 >= self.outcomes.len()
     }
 
@@ -104,7 +110,7 @@ impl Report {
             format!("{} ({codes})", counts.values().sum::<usize>())
         };
         format!(
-            "{} cases, {} with differences of {} kinds\n  online {}, copied {}, undone {}, plain {}, aborted {}\n  \
+            "{} cases, {} with differences of {} kinds\n  online {}, copied {}, undone {}, replicated {}, plain {}, aborted {}\n  \
              failed alike {}\n  skipped {}",
             self.outcomes.len(),
             self.failed_cases,
@@ -112,6 +118,7 @@ impl Report {
             self.count(Outcome::Online),
             self.count(Outcome::Copied),
             self.count(Outcome::Undone),
+            self.count(Outcome::Replicated),
             self.count(Outcome::Plain),
             self.count(Outcome::Aborted),
             by_code(&failed_alike),

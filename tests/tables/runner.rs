@@ -14,7 +14,8 @@ use tokio::time::Instant;
 use crate::alter::AlterTestbed;
 use crate::case::Case;
 use crate::copy::CopyTestbed;
-use crate::generator::generate;
+use crate::generator::{generate, generate_script};
+use crate::replicate::ReplicateTestbed;
 use crate::report::{FailureGroup, Report, Verdict};
 use crate::shrink::smaller_cases;
 use crate::undo::UndoTestbed;
@@ -77,12 +78,15 @@ enum Mode {
     Copy,
     /// `quorate binlog find`, `restore` and `restore-rows`.
     Undo,
+    /// Replicas and restores, compared with the primary.
+    Replicate,
 }
 
 enum Testbed {
     Alter(Box<AlterTestbed>),
     Copy(Box<CopyTestbed>),
     Undo(Box<UndoTestbed>),
+    Replicate(Box<ReplicateTestbed>),
 }
 
 impl Testbed {
@@ -104,6 +108,7 @@ impl Testbed {
             )),
             Mode::Copy => Self::Copy(Box::new(Box::pin(CopyTestbed::start(name, binary)).await?)),
             Mode::Undo => Self::Undo(Box::new(Box::pin(UndoTestbed::start(name, binary)).await?)),
+            Mode::Replicate => Self::Replicate(Box::new(ReplicateTestbed::new(name, binary))),
         })
     }
 
@@ -111,6 +116,7 @@ impl Testbed {
         match self {
             Self::Copy(testbed) => Box::pin(testbed.check(cases)).await,
             Self::Undo(testbed) => Box::pin(testbed.check(cases)).await,
+            Self::Replicate(testbed) => Box::pin(testbed.check(cases)).await,
             Self::Alter(testbed) => {
                 let mut verdicts = Vec::new();
                 for case in cases {
@@ -219,6 +225,7 @@ async fn run(args: &Args) -> anyhow::Result<()> {
         Testbed::Alter(testbed) => Box::pin(testbed.finish(args.program.is_none())).await?,
         Testbed::Copy(testbed) => testbed.finish(),
         Testbed::Undo(testbed) => testbed.finish(),
+        Testbed::Replicate(testbed) => testbed.finish(),
     }
     ensure!(report.groups.is_empty(), "the results differ from MySQL's");
     ensure!(
@@ -238,10 +245,11 @@ fn selected_cases(args: &Args) -> impl Iterator<Item = (u64, Case)> {
         args.only.iter().all(|text| sql.contains(text))
     };
     let all = (args.first..args.first + CASES_MAX).map(|number| {
-        (
-            number,
-            generate(args.seed, number, args.time_zone.is_some()),
-        )
+        let case = match args.mode {
+            Mode::Replicate => generate_script(args.seed, number),
+            _ => generate(args.seed, number, args.time_zone.is_some()),
+        };
+        (number, case)
     });
     all.filter(is_selected).take(count)
 }
@@ -255,7 +263,7 @@ async fn run_random_cases(
     let (started, mut done) = (Instant::now(), 0_u64);
     let step = match args.mode {
         Mode::Alter => 1,
-        Mode::Copy | Mode::Undo => CASES_PER_BATCH,
+        Mode::Copy | Mode::Undo | Mode::Replicate => CASES_PER_BATCH,
     };
     while args
         .seconds

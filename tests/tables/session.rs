@@ -7,6 +7,7 @@ use anyhow::Context;
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, OptsBuilder, Row, Value};
 use quorate_tests::SqlError;
+use quorate_types::GtidSet;
 
 use crate::case::Case;
 
@@ -130,6 +131,11 @@ impl Session {
         let response = self.attempt(sql).await?;
         anyhow::ensure!(response.is_ok(), "failed to run {sql:.200}: {response}");
         Ok(response.rows)
+    }
+
+    pub(crate) async fn executed(&mut self) -> anyhow::Result<GtidSet> {
+        let rows = self.run("SELECT @@gtid_executed").await?;
+        Ok(rows.concat().concat().parse()?)
     }
 
     /// Returns the number in the last column of the first row.

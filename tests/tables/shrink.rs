@@ -10,6 +10,11 @@ pub(crate) fn smaller_cases(case: &Case) -> Vec<Case> {
         case,
         smaller: Vec::new(),
     };
+    if !case.script.is_empty() {
+        all.remove_from(|it| &mut it.script);
+        all.smaller.retain(|it| !it.script.is_empty());
+        return all.smaller;
+    }
     all.edit(|it| it.writes = None);
     all.edit(|it| it.kill_after_ms = None);
     all.edit(|it| it.later.clear());

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use quorate_tests::{Archiver, Cluster, ClusterOptions, messages, wait_until_archived};
-use quorate_types::{Gtid, GtidSet};
+use quorate_types::Gtid;
 
 use self::commands::UndoCommands;
 use self::mistake::{Mistake, SERVER_SETTINGS, plain_name};
@@ -92,7 +92,7 @@ impl UndoTestbed {
             created.first_gtid = self.make_mistake(created).await?;
         }
         let store = self.cluster.dir.join("store");
-        wait_until_archived(&store, &executed(&mut root).await?, TIMEOUT).await;
+        wait_until_archived(&store, &root.executed().await?, TIMEOUT).await;
         if let Some(gtid) = all.iter().flatten().find_map(|it| it.first_gtid) {
             self.commands.restore_before(gtid).await?;
         }
@@ -143,11 +143,11 @@ impl UndoTestbed {
     async fn make_mistake(&self, created: &CreatedCase<'_>) -> anyhow::Result<Option<Gtid>> {
         let mut session = row_session(&self.socket, &created.schema, created.case).await?;
         let mut twin = row_session(&self.twin.socket, &created.schema, created.case).await?;
-        let before = executed(&mut session).await?;
+        let before = session.executed().await?;
         for sql in &created.mistake.statements {
             session.attempt(sql).await?;
         }
-        let new = executed(&mut session).await?.difference(&before);
+        let new = session.executed().await?.difference(&before);
         let first = new.iter().next().map(|(source, interval)| Gtid {
             source,
             sequence: interval.start,
@@ -252,7 +252,7 @@ impl UndoTestbed {
 
     /// Returns the sockets of all servers, once they have the primary's transactions.
     async fn caught_up_sockets(&self) -> anyhow::Result<Vec<PathBuf>> {
-        let executed = executed(&mut Session::root(&self.socket).await?).await?;
+        let executed = Session::root(&self.socket).await?.executed().await?;
         let wait = format!(
             "SELECT WAIT_FOR_EXECUTED_GTID_SET('{executed}', {})",
             TIMEOUT.as_secs()
@@ -269,13 +269,4 @@ impl UndoTestbed {
         drop(self.twin);
         self.cluster.stop();
     }
-}
-
-async fn executed(session: &mut Session) -> anyhow::Result<GtidSet> {
-    Ok(session
-        .run("SELECT @@gtid_executed")
-        .await?
-        .concat()
-        .concat()
-        .parse()?)
 }
