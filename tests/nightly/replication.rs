@@ -6,4 +6,5 @@ mod flow_control;
 mod load_data;
 mod memory_limits;
 mod shared_settings;
+mod time_zones;
 mod transaction_kinds;

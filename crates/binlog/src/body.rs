@@ -10,6 +10,9 @@ use crate::event::{Event, EventError, EventType};
 const ANSI_QUOTES: u64 = 1 << 2;
 pub(crate) const NO_BACKSLASH_ESCAPES: u64 = 1 << 20;
 
+/// The code of the status variable for the session's time zone.
+pub(crate) const TIME_ZONE: u8 = 5;
+
 /// A `ROTATE` event: the binlog file and position at which the event stream continues.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RotateEvent {
@@ -51,6 +54,7 @@ pub struct QueryEvent<'a> {
     /// Collation ids of the client, the connection and the server, two bytes each.
     pub(crate) charset: Option<&'a [u8]>,
     pub(crate) auto_increment_offset: Option<u16>,
+    pub(crate) has_time_zone: bool,
     /// All status variables, as they are encoded in the event.
     pub(crate) status_variables: &'a [u8],
 }
@@ -173,8 +177,12 @@ impl<'a> QueryEvent<'a> {
                     cursor.take(usize::from(len) + 1)?;
                 }
                 4 => self.charset = Some(cursor.take(6)?),
-                // Time zone, catalog.
-                5 | 6 => skip_string(&mut cursor)?,
+                TIME_ZONE => {
+                    skip_string(&mut cursor)?;
+                    self.has_time_zone = true;
+                }
+                // Catalog.
+                6 => skip_string(&mut cursor)?,
                 // Locale for time names, database collation, default utf8mb4 collation.
                 7 | 8 | 18 => drop(cursor.take(2)?),
                 // Invoker: user and host.

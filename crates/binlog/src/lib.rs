@@ -46,6 +46,7 @@ mod split_rows;
 mod statement;
 mod table_ddl;
 mod tail;
+mod time_zone;
 mod view_ddl;
 
 pub use annotation::{annotation_event, read_annotations};
@@ -92,6 +93,8 @@ pub use tail::{
     BinlogTailRepairPlan, BinlogTailRepairPlanner, BinlogTailToTruncate, BinlogTailTransaction,
     UnrepairableBinlogReason, plan_tail,
 };
+pub use time_zone::{add_time_zone, schemas_missing_time_zone};
 pub use view_ddl::{
-    is_standalone_statement, origin_of_statement, stored_program_ddl_text, view_ddl_text,
+    is_standalone_statement, origin_of_statement, stored_program_ddl_text, table_ddl_text,
+    view_ddl_text,
 };

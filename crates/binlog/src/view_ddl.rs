@@ -1,7 +1,8 @@
 //! Detects DDL that creates views and stored programs, so that the node can update its lists of
 //! them before its server executes the statement.
 
-use quorate_sql::{SqlToken, StatementKind};
+use crate::recomputed::EventBodyIter;
+use quorate_sql::{DdlTarget, SqlToken, StatementKind};
 
 use crate::body::QueryEvent;
 use crate::event::{ChecksumAlgorithm, EventType};
@@ -47,6 +48,30 @@ pub fn stored_program_ddl_text(events: &[u8]) -> Option<&[u8]> {
         pairs.any(|(name, next)| name.is_word("connection_id") && next == SqlToken::Symbol(b'('))
     };
     (is_definition && (names_program() || calls_connection_id())).then_some(query.text)
+}
+
+/// Returns the text of a statement that defines, renames or drops a table or an index, including `CREATE TABLE … SELECT`.
+#[must_use]
+pub fn table_ddl_text(events: &[u8]) -> Option<&[u8]> {
+    use DdlTarget::{Index, Table};
+    use StatementKind::{Alter, Create, Drop, Rename};
+    // The statement follows the GTID event, and possibly a `BEGIN`.
+    let mut first = EventBodyIter(events).take(3);
+    let (_, body) =
+        first.find(|(kind, body)| *kind == EventType::QUERY && !body.ends_with(b"\0BEGIN"))?;
+    let query = QueryEvent::parse_body(body).ok()?;
+    let is_index = || {
+        query
+            .tokens()
+            .nth(2)
+            .is_some_and(|token| token.is_word("INDEX"))
+    };
+    match query.kind() {
+        Create(Table | Index) | Alter(Table) | Drop(Table | Index) | Rename => Some(query.text),
+        // `CREATE UNIQUE INDEX`.
+        Create(_) => is_index().then_some(query.text),
+        _ => None,
+    }
 }
 
 /// Returns the connection id and commit time of a transaction that is a standalone statement.

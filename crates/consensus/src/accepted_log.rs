@@ -422,7 +422,7 @@ fn command(entry: &RaftEntry) -> Option<&Command> {
 /// contain them.
 fn accepted_entry(record: &TransactionIndexRecord, entry: &RaftEntry) -> Option<AcceptedEntry> {
     let indexed = record.transactions.iter();
-    let (epoch, source, transactions) = match command(entry)? {
+    let (epoch, source, transactions, time_zones) = match command(entry)? {
         Command::Transactions(batch) => {
             let unfragmented = indexed.map(|txn| {
                 let EventLocationInRaftLog::Entry { position } = txn.location else {
@@ -436,6 +436,7 @@ fn accepted_entry(record: &TransactionIndexRecord, entry: &RaftEntry) -> Option<
                 batch.epoch,
                 &batch.source,
                 unfragmented.collect::<Option<_>>()?,
+                batch.time_zones.clone(),
             )
         }
         Command::Fragment(last) => {
@@ -447,11 +448,18 @@ fn accepted_entry(record: &TransactionIndexRecord, entry: &RaftEntry) -> Option<
                     TransactionFragmentCursor::new(txn.gtid, last.epoch, first..=record.index);
                 Some(AcceptedTransaction::Fragmented(parts))
             });
-            (last.epoch, &last.source, parts.collect::<Option<_>>()?)
+            let zone = last.time_zone.clone().map(|zone| (last.gtid, zone));
+            (
+                last.epoch,
+                &last.source,
+                parts.collect::<Option<_>>()?,
+                zone.into_iter().collect(),
+            )
         }
         _ => return None,
     };
     Some(AcceptedEntry {
+        time_zones,
         index: record.index,
         epoch,
         source: source.clone(),

@@ -19,6 +19,7 @@ pub(crate) mod clone;
 mod commit_locks;
 pub(crate) mod configuration;
 pub(crate) mod cutover;
+mod dependent_tables;
 pub(crate) mod disk_waits;
 pub(crate) mod encryption;
 pub(crate) mod event_history;

@@ -2,11 +2,16 @@
 
 use std::sync::Arc;
 
-use quorate_binlog::{ChecksumAlgorithm, CommitTimeAndConnectionId, NondeterministicChanges};
+use parking_lot::Mutex;
+use quorate_binlog::{
+    ChecksumAlgorithm, CommitTimeAndConnectionId, NondeterministicChanges,
+    schemas_missing_time_zone,
+};
 use quorate_mysqld::Host;
 use quorate_net::Net;
-use quorate_proxy::WriteThrottle;
-use quorate_types::{Command, Epoch, FRAGMENT_FIRST, Gtid};
+use quorate_proxy::{StoredPrograms, WriteThrottle};
+use quorate_sql::ExpressionSetting;
+use quorate_types::{Command, Epoch, FRAGMENT_FIRST, Gtid, TimeZones};
 use tokio::sync::watch;
 
 use crate::core::context::NodeContext;
@@ -29,6 +34,8 @@ impl<N: Net, H: Host> ProposalHook for ProposalAnalysis<N, H> {
             epoch,
             pending_checks: self.context.shared.pending_checks.clone(),
             views: self.context.serving.views.clone(),
+            programs: self.context.serving.views.programs.subscribe(),
+            last_zone: Mutex::default(),
             sync_settings: StatementSettingsSender::start(&self.context, &self.server),
             throttle: self.throttle.clone(),
         })
@@ -40,6 +47,8 @@ struct EpochAnalysis<N, H: Host> {
     /// Records the tables that will need a consistency check.
     pending_checks: watch::Sender<PendingConsistencyChecks>,
     views: Arc<SqlViewCache>,
+    programs: watch::Receiver<Arc<StoredPrograms>>,
+    last_zone: Mutex<Option<String>>,
     sync_settings: Arc<StatementSettingsSender<N, H>>,
     throttle: WriteThrottle,
 }
@@ -53,6 +62,60 @@ impl<N: Net, H: Host> EpochAnalysis<N, H> {
         {
             self.throttle.record_commit(connection);
         }
+    }
+
+    /// Returns the transactions that need their session's time zone, each with the schemas in which it matters. An empty
+    /// name stands for all. The view cache must already know the DDL of `command`.
+    fn find_missing_zones(&self, command: &Command) -> Vec<(Gtid, Vec<String>)> {
+        // Only the next list shows the cascades that reach a table of pending DDL.
+        let is_pending = self.views.programs.has_pending_table_ddl();
+        let programs = self.programs.borrow();
+        let (readers, is_unlisted) = (
+            &programs.setting_readers,
+            is_pending || programs.is_unlisted(),
+        );
+        let needs_zone =
+            |table: &[u8]| is_unlisted || readers.may_contain(ExpressionSetting::TimeZone, table);
+        match command {
+            _ if !is_unlisted && !readers.has_any(ExpressionSetting::TimeZone) => Vec::new(),
+            Command::Transactions(batch) => {
+                let each = batch.transactions.iter();
+                let each =
+                    each.map(|one| (one.gtid, schemas_missing_time_zone(&one.events, needs_zone)));
+                each.filter(|(_, schemas)| !schemas.is_empty()).collect()
+            }
+            // The query takes little time compared with such a transaction, so its tables are not examined.
+            Command::Fragment(fragment) if fragment.end.is_some() => {
+                vec![(fragment.gtid, vec![String::new()])]
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    /// If the server does not report a zone, as while an account statement waits for its commit, the transaction gets the
+    /// last zone that was read, and its tables are compared afterwards.
+    async fn read_time_zones(&self, command: &Command) -> TimeZones {
+        let missing = self.find_missing_zones(command);
+        if missing.is_empty() {
+            return TimeZones::new();
+        }
+        let gtids = missing.iter().map(|(gtid, _)| *gtid).collect();
+        let mut zones = self.sync_settings.clone().read_time_zones(gtids).await;
+        let mut last_zone = self.last_zone.lock();
+        for (gtid, schemas) in missing {
+            if let Some(zone) = zones.get(&gtid) {
+                *last_zone = Some(zone.clone());
+                continue;
+            }
+            zones.extend(last_zone.clone().map(|zone| (gtid, zone)));
+            let recomputed = NondeterministicChanges {
+                written_schemas: schemas.into_iter().collect(),
+                ..NondeterministicChanges::default()
+            };
+            self.pending_checks
+                .send_modify(|checks| checks.on_proposal(self.epoch, gtid, &recomputed));
+        }
+        zones
     }
 
     /// Records each transaction of `command` in the view cache, the throttle and the pending
@@ -88,9 +151,10 @@ impl<N: Net, H: Host> EpochAnalysis<N, H> {
 
 #[tonic::async_trait]
 impl<N: Net, H: Host> ProposalObserver for EpochAnalysis<N, H> {
-    async fn before_proposal(&self, command: &Command) {
+    async fn before_proposal(&self, command: &Command) -> TimeZones {
         for statement in self.inspect_command(command) {
             self.sync_settings.clone().send(statement).await;
         }
+        self.read_time_zones(command).await
     }
 }

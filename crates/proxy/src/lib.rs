@@ -79,6 +79,7 @@ pub use metrics::ProxyMetrics;
 pub use packets::disconnect::{reject_connection, unknown_outcome_error};
 pub use session_directory::SessionConnection;
 pub use shared_requests::SharedRequests;
+pub use sql::setting_readers::SettingReaders;
 pub use sql::split::local_views::{ServerDependentViewNames, ViewDefinition};
 pub use sql::stored_programs::StoredPrograms;
 pub use standalone::{ProxyPortService, STANDALONE, address_of_proxy};

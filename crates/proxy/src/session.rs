@@ -42,6 +42,7 @@ mod schema_change;
 #[cfg(test)]
 mod search;
 mod server;
+mod setting_guard;
 mod snapshot;
 mod state;
 mod statement_ids;
@@ -75,6 +76,7 @@ use relay::SessionRelay;
 use relogin::Relogin;
 use route::{Action, CommandStage, Delivery, PendingCommand, PreStep};
 use schema_change::SchemaChanges;
+use setting_guard::SettingRisk;
 
 const NO_BINLOG_DUMP: &str = "Quorate: this proxy serves no binlog. Connect to the feed of a node, or to its read-write port";
 const NO_BINLOG_POSITION: &str = "Quorate: a binlog position is valid on one server only, and the primary can change. \
@@ -263,15 +265,22 @@ impl<'s, 'p> ClientSession<'s, 'p> {
                 }
             }
             Action::RejectHazard(hazard) => {
-                let text = format!(
-                    "Quorate: this statement is refused, because {}",
-                    hazard.explanation()
-                );
+                let cause = hazard.explanation();
+                let text = format!("Quorate: this statement is refused, because {cause}");
                 return Box::pin(binlog_guard::reject(self.relay, &command.packet, &text)).await;
             }
             Action::CheckBinlog => {
                 match Box::pin(binlog_guard::check(self.relay, &command.packet)).await {
                     Ok(false) => return Ok(()),
+                    result => result.map(drop),
+                }
+            }
+            Action::CheckSetting(risk) => {
+                match Box::pin(setting_guard::check(self.relay, &command.packet, risk)).await {
+                    Ok(false) => return Ok(()),
+                    Ok(true) if risk == SettingRisk::ZoneChange => {
+                        return self.send(command, Delivery::Plain).await;
+                    }
                     result => result.map(drop),
                 }
             }

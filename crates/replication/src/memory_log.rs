@@ -51,6 +51,7 @@ impl MemoryLog {
             }),
         };
         let entry = AcceptedEntry {
+            time_zones: quorate_types::TimeZones::new(),
             index: LogIndex(index),
             epoch,
             source: BinlogSource {

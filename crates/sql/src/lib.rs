@@ -12,6 +12,7 @@
 //!   (`sql/sql_lex.cc`). Nothing is validated: text that a server rejects yields tokens too.
 
 mod dialect;
+mod expression_setting;
 mod kind;
 mod lexer;
 mod lists;
@@ -21,6 +22,7 @@ mod system_schemas;
 mod token;
 
 pub use dialect::{ClientCharset, ServerVersion, SqlDialect};
+pub use expression_setting::ExpressionSetting;
 pub use kind::{DdlTarget, StatementKind};
 pub use lexer::SqlTokenizer;
 pub use lists::{split_at_commas, split_list, split_parenthesized, split_statements, statements};

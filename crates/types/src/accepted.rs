@@ -22,6 +22,7 @@ pub struct AcceptedEntry {
     pub epoch: Epoch,
     pub source: BinlogSource,
     pub transactions: Vec<AcceptedTransaction>,
+    pub time_zones: crate::command::TimeZones,
 }
 
 impl AcceptedEntry {

@@ -99,7 +99,12 @@ pub struct TransactionBatch {
     pub first_number: u64,
     pub source: BinlogSource,
     pub transactions: Vec<Transaction>,
+    pub time_zones: TimeZones,
 }
+
+/// The time zones of the writers' sessions, for those transactions whose events lack a zone that a replica needs. They
+/// are kept beside the events, which must stay as the primary wrote them.
+pub type TimeZones = std::collections::BTreeMap<Gtid, String>;
 
 /// A complete transaction with its binlog events as the primary wrote them, starting with the GTID
 /// event.
@@ -127,6 +132,8 @@ pub struct Fragment {
     pub end: Option<FragmentEnd>,
     pub source: BinlogSource,
     pub bytes: Bytes,
+    /// See [`TimeZones`]. Set only on the last fragment.
+    pub time_zone: Option<String>,
 }
 
 /// The length and checksums that the fragments of a transaction must match when they are joined.

@@ -43,7 +43,7 @@ pub use cluster::{
 };
 pub use command::{
     AcceptErrant, BinlogSource, ClonePermit, ClonePermitChange, Command, FRAGMENT_FIRST, Fragment,
-    FragmentEnd, Transaction, TransactionBatch,
+    FragmentEnd, TimeZones, Transaction, TransactionBatch,
 };
 pub use error_chain::error_chain;
 pub use following::{ClusterWriteMode, FollowStatus, SourceLogin};

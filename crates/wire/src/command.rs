@@ -4,7 +4,7 @@ use bytes::Bytes;
 use prost::Message;
 use quorate_types::{
     AcceptErrant, BinlogSource, ClonePermit, ClonePermitChange, ClusterSettings, Command, Fragment,
-    FragmentEnd, GtidSet, Incarnation, LogIndex, NodeId, Transaction, TransactionBatch,
+    FragmentEnd, GtidSet, Incarnation, LogIndex, NodeId, TimeZones, Transaction, TransactionBatch,
 };
 use v1::payload::Kind;
 
@@ -127,11 +127,21 @@ impl From<v1::Cloning> for ClonePermitChange {
 
 impl From<&TransactionBatch> for v1::TransactionBatch {
     fn from(batch: &TransactionBatch) -> Self {
+        let encode = |transaction: &Transaction| v1::Transaction {
+            gtid: Some(transaction.gtid.into()),
+            checksum: transaction.checksum,
+            events: transaction.events.clone(),
+            time_zone: batch
+                .time_zones
+                .get(&transaction.gtid)
+                .cloned()
+                .unwrap_or_default(),
+        };
         Self {
             epoch: Some(batch.epoch.into()),
             first_number: batch.first_number,
             source: Some((&batch.source).into()),
-            transactions: batch.transactions.iter().map(Into::into).collect(),
+            transactions: batch.transactions.iter().map(encode).collect(),
         }
     }
 }
@@ -140,34 +150,25 @@ impl TryFrom<v1::TransactionBatch> for TransactionBatch {
     type Error = DecodeError;
 
     fn try_from(batch: v1::TransactionBatch) -> Result<Self, DecodeError> {
-        let transactions = batch.transactions.into_iter().map(TryInto::try_into);
+        let mut time_zones = TimeZones::new();
+        let decode = |transaction: v1::Transaction| {
+            let gtid = required(transaction.gtid, "transaction.gtid")?.try_into()?;
+            if !transaction.time_zone.is_empty() {
+                time_zones.insert(gtid, transaction.time_zone);
+            }
+            Ok(Transaction {
+                gtid,
+                checksum: transaction.checksum,
+                events: transaction.events,
+            })
+        };
+        let transactions = batch.transactions.into_iter().map(decode);
         Ok(Self {
             epoch: required(batch.epoch, "transactions.epoch")?.into(),
             first_number: batch.first_number,
             source: required(batch.source, "transactions.source")?.into(),
             transactions: transactions.collect::<Result<_, DecodeError>>()?,
-        })
-    }
-}
-
-impl From<&Transaction> for v1::Transaction {
-    fn from(transaction: &Transaction) -> Self {
-        Self {
-            gtid: Some(transaction.gtid.into()),
-            checksum: transaction.checksum,
-            events: transaction.events.clone(),
-        }
-    }
-}
-
-impl TryFrom<v1::Transaction> for Transaction {
-    type Error = DecodeError;
-
-    fn try_from(transaction: v1::Transaction) -> Result<Self, DecodeError> {
-        Ok(Self {
-            gtid: required(transaction.gtid, "transaction.gtid")?.try_into()?,
-            checksum: transaction.checksum,
-            events: transaction.events,
+            time_zones,
         })
     }
 }
@@ -182,6 +183,7 @@ impl From<&Fragment> for v1::Fragment {
             end: fragment.end.map(Into::into),
             source: Some((&fragment.source).into()),
             bytes: fragment.bytes.clone(),
+            time_zone: fragment.time_zone.clone().unwrap_or_default(),
         }
     }
 }
@@ -198,6 +200,7 @@ impl TryFrom<v1::Fragment> for Fragment {
             end: fragment.end.map(Into::into),
             source: required(fragment.source, "fragment.source")?.into(),
             bytes: fragment.bytes,
+            time_zone: Some(fragment.time_zone).filter(|zone| !zone.is_empty()),
         })
     }
 }

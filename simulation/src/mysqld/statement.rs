@@ -280,6 +280,7 @@ fn validation_query(lower: &str) -> Option<StatementResponse> {
         return Some(StatementResponse::row(["1".to_owned()]));
     }
     let empty_tables = [
+        "as dependent_table",
         "information_schema.user_privileges",
         "from mysql.user u where account_locked",
         "events_errors_summary_global_by_error",

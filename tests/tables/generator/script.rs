@@ -47,7 +47,7 @@ const SETTINGS: [(u64, &str); 9] = [
     (12, "foreign_key_checks = 0"),
 ];
 /// Statements that follow the creation of the table `t`.
-const OBJECTS: [(u64, &str); 9] = [
+const OBJECTS: [(u64, &str); 10] = [
     (
         4,
         "CREATE TRIGGER audit AFTER {INSERT|UPDATE} ON t FOR EACH ROW INSERT INTO plain (v) VALUES (NEW.n)",
@@ -83,10 +83,11 @@ const OBJECTS: [(u64, &str); 9] = [
         "CREATE {|TEMPORARY} TABLE labels (e {ENUM|SET}('z', '{😀|é|$text}') DEFAULT 'z', \
          c VARCHAR(9) DEFAULT ('{$text}'))",
     ),
-    (2, "CREATE TABLE copied {LIKE labels|SELECT * FROM labels}"),
+    (1, "CREATE TABLE copied {LIKE labels|SELECT * FROM labels}"),
+    (1, "INSERT INTO copied (e) VALUES (2)"),
 ];
 /// `$i` stands for an unused key, and `$v` for the values of a row. A statement may fail.
-const WRITES: [&str; 16] = [
+const WRITES: [&str; 15] = [
     "INSERT INTO plain (v) VALUES ({1..9})",
     "INSERT INTO t (id, n, ts, d, s) VALUES ($i, $v)",
     "INSERT INTO t (id, n, ts, d, s) VALUES ($i, $v), ($i + 1, $v), ($i + 2, $v)",
@@ -98,7 +99,6 @@ const WRITES: [&str; 16] = [
     "DELETE FROM t WHERE {id = {1..4}|n > 6}{| LIMIT 1}",
     "INSERT INTO child (r) SELECT id FROM t",
     "INSERT INTO docs (s) VALUES ('{$text}')",
-    "INSERT INTO copied (e) VALUES (2)",
     "CALL p()",
     "SAVEPOINT here",
     "ROLLBACK TO here",

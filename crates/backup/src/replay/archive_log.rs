@@ -214,6 +214,7 @@ impl OpenArchivedBinlog {
             })
         };
         Ok(AcceptedEntry {
+            time_zones: quorate_types::TimeZones::new(),
             index: at,
             epoch: self.epoch(),
             source: self.source.clone(),

@@ -60,6 +60,7 @@ impl TransactionWriter {
                 checksum: 7,
             });
             let fragment = Fragment {
+                time_zone: None,
                 epoch: self.epoch,
                 number: self.number,
                 gtid: gtid(self.next_gtid),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use quorate_mysql_wire::Row;
 use quorate_mysqld::AdminSessionError;
-use quorate_sql::quote_name;
+use quorate_sql::{quote, quote_name};
 use tokio::time::{Instant, sleep};
 
 use super::RestoreRowsOptions;
@@ -99,7 +99,7 @@ impl BatchWriter<'_> {
             "transaction_isolation='READ-COMMITTED', foreign_key_checks={checks}, autocommit=1"
         );
         conn.set(&settings).await?;
-        conn.set_time_zone(self.options.condition_zone()).await?;
+        conn.set_time_zone(&self.zone.name).await?;
         let schema = quote_name(&self.options.table.schema);
         conn.run("select the database", format!("USE {schema}"))
             .await?;
@@ -144,18 +144,14 @@ impl BatchWriter<'_> {
         outcome: &mut BatchOutcome,
     ) -> anyhow::Result<()> {
         let (inserts, columns) = (self.options.inserts(), self.columns);
-        let condition_zone = self.options.condition_zone();
         live.conn.run("begin a transaction", "BEGIN").await?;
         if inserts {
             let insert = columns.insert_statement(rows.iter().map(|at| &batch[*at]));
-            live.conn.set_time_zone(&self.zone.name).await?;
             live.execute(insert).await.map_err(explain)?;
-            live.conn.set_time_zone(condition_zone).await?;
         }
         // A trigger may have changed the inserted rows, and the application those to revert.
         let locking = format!("{} FOR UPDATE", self.only_if());
         let mut updated = self.differing(batch, &self.find(live, batch, &rows, &locking).await?);
-        live.conn.set_time_zone(&self.zone.name).await?;
         for at in std::mem::take(&mut updated) {
             match live.execute(columns.update_statement(&batch[at])).await {
                 // The row that has the value may be reverted later.
@@ -165,7 +161,6 @@ impl BatchWriter<'_> {
                 result => updated.push(result.map(|()| at).map_err(explain)?),
             }
         }
-        live.conn.set_time_zone(condition_zone).await?;
         if !inserts {
             rows = updated;
         }
@@ -229,6 +224,13 @@ impl BatchWriter<'_> {
             .map(|(at, key)| format!("WHEN {key} THEN {at} "))
             .collect();
         let select = self.columns.select_live(format!("CASE {cases}END"));
+        // The session stays in the zone of the writes, which the replicas get with the commit.
+        let zone = quote(self.options.condition_zone());
+        let select = select.replacen(
+            "SELECT",
+            &format!("SELECT /*+ SET_VAR(time_zone = {zone}) */"),
+            1,
+        );
         let sql = format!("{select} WHERE ({}) {suffix}", keys.join(" OR "));
         live.conn.begin_rows(action, &sql).await?;
         while let Some(mut row) = live.conn.next_row(action).await? {

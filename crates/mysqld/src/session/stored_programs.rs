@@ -6,9 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
 use quorate_mysql_wire::Row;
+use quorate_sql::ExpressionSetting;
 use regex::bytes::{RegexSet, RegexSetBuilder};
 
 use crate::session::admin::{AdminSession, AdminSessionError};
+use crate::session::dependent_tables::DependentTables;
 
 /// The query for the rows of [`StoredObject`]. A trigger, and a default that depends on the connection, are listed
 /// under the name of their table.
@@ -57,6 +59,8 @@ pub struct StoredProgramNames {
     pub insert_id_readers: Vec<String>,
     /// The objects that use `CONNECTION_ID()`.
     pub connection_id_readers: Vec<String>,
+    /// The tables whose expressions depend on a setting, and the tables and objects through which a statement reaches them.
+    pub setting_readers: Vec<(ExpressionSetting, String)>,
 }
 
 impl AdminSession {
@@ -65,7 +69,7 @@ impl AdminSession {
         let rows = self.run(action, STORED_OBJECTS_SQL).await?.rows;
         let objects: Option<Vec<_>> = rows.iter().map(StoredObject::from_row).collect();
         let objects = objects.ok_or(AdminSessionError::UnexpectedResponse { action })?;
-        Ok(classify(&objects).await)
+        Ok(classify(&objects, &self.dependent_tables().await?).await)
     }
 }
 
@@ -87,10 +91,14 @@ impl StoredObject {
 }
 
 /// Yields after each object, because a server can have many megabytes of definitions.
-async fn classify(objects: &[StoredObject]) -> StoredProgramNames {
+async fn classify(objects: &[StoredObject], tables: &DependentTables) -> StoredProgramNames {
     let all: BTreeSet<_> = objects.iter().map(|object| &*object.name).collect();
+    let dependent = tables.by_setting.iter().map(|(_, table)| &**table);
+    let parents = tables.cascades.iter().map(|(_, parent)| &**parent);
     let mut users: BTreeMap<_, _> = all
         .iter()
+        .copied()
+        .chain(dependent.chain(parents))
         .map(|name| (keyword(name), BTreeSet::new()))
         .collect();
     let mut direct: [Vec<&str>; 3] = Default::default();
@@ -112,6 +120,14 @@ async fn classify(objects: &[StoredObject]) -> StoredProgramNames {
     }
     let [untracked, insert_id_readers, connection_id_readers] =
         direct.map(|names| with_their_users(names, &users));
+    for (child, parent) in &tables.cascades {
+        users.entry(keyword(child)).or_default().insert(parent);
+    }
+    let readers = |setting| {
+        let direct = tables.by_setting.iter().filter(|(one, _)| *one == setting);
+        let all = with_their_users(direct.map(|(_, table)| &**table).collect(), &users);
+        all.into_iter().map(move |name| (setting, name))
+    };
     let procedures = objects.iter().filter(|object| object.is_procedure);
     StoredProgramNames {
         all: all.iter().map(|name| (*name).to_owned()).collect(),
@@ -119,6 +135,10 @@ async fn classify(objects: &[StoredObject]) -> StoredProgramNames {
         untracked,
         insert_id_readers,
         connection_id_readers,
+        setting_readers: ExpressionSetting::ALL
+            .into_iter()
+            .flat_map(readers)
+            .collect(),
     }
 }
 
@@ -169,7 +189,16 @@ mod tests {
             definition: definition.map(str::to_owned),
             is_procedure: name == "long",
         });
-        let names = classify(&objects).await;
+        let tables = DependentTables {
+            by_setting: vec![(ExpressionSetting::TimeZone, "child".to_owned())],
+            cascades: vec![
+                ("child".to_owned(), "t".to_owned()),
+                ("other".to_owned(), "u".to_owned()),
+            ],
+        };
+        let names = classify(&objects, &tables).await;
+        let readers = Vec::from_iter(names.setting_readers.iter().map(|(_, name)| name));
+        assert_eq!(readers, ["child", "long", "t"]);
         assert_eq!(names.untracked, ["größe", "hidden", "outer", "take job"]);
         assert_eq!(names.insert_id_readers, ["hidden", "id"]);
         assert_eq!(names.connection_id_readers, ["hidden", "id"]);

@@ -2,8 +2,10 @@
 //!
 //! A replica must execute DDL with the values that the primary's session had (protocol 4.11).
 
+use std::collections::BTreeMap;
+
 use quorate_mysql_wire::{Row, ServerError};
-use quorate_types::Gtid;
+use quorate_types::{Gtid, TimeZones};
 
 use crate::session::admin::{AdminSession, AdminSessionError, comma_list, quote};
 use crate::session::verify::TableName;
@@ -68,6 +70,39 @@ impl AdminSession {
             all.extend(self.read_thread_values(&thread, &names).await?);
         }
         Ok(all)
+    }
+
+    /// Returns the time zones of the sessions that wait to commit `transactions`, as far as the server reports them.
+    pub async fn committing_time_zones(
+        &mut self,
+        transactions: &[Gtid],
+    ) -> Result<TimeZones, AdminSessionError> {
+        let owned = self
+            .global_variable("gtid_owned")
+            .await?
+            .unwrap_or_default();
+        let owners = transactions
+            .iter()
+            .filter_map(|gtid| Some((find_owner(&owned, *gtid)?, *gtid)));
+        let owners: BTreeMap<u32, Gtid> = owners.collect();
+        if owners.is_empty() {
+            return Ok(TimeZones::new());
+        }
+        // The server materializes all variables of each thread that is queried, so the threads come first.
+        let sql = format!(
+            "SELECT PROCESSLIST_ID, VARIABLE_VALUE FROM performance_schema.threads t \
+             STRAIGHT_JOIN performance_schema.variables_by_thread v ON v.THREAD_ID = t.THREAD_ID \
+             WHERE VARIABLE_NAME = 'time_zone' AND PROCESSLIST_ID IN ({})",
+            comma_list(owners.keys().map(u32::to_string))
+        );
+        let parse_row = |row: &Row| Some((row.text(0)?.parse::<u32>().ok()?, row.text(1)?));
+        let rows: Vec<_> = self
+            .collect_rows("read the time zones of sessions", &sql, parse_row)
+            .await?;
+        Ok(rows
+            .into_iter()
+            .filter_map(|(id, zone)| Some((*owners.get(&id)?, zone)))
+            .collect())
     }
 
     /// Returns the global values of all unlogged settings, which a new session would use.

@@ -5,12 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_mysqld::{ServerConfiguration, StoredProgramNames};
+use quorate_sql::ExpressionSetting;
 use quorate_types::NodeId;
 use quorate_wire::v1::catalog_client::CatalogClient;
 use quorate_wire::v1::catalog_server::Catalog;
 use quorate_wire::v1::{
     ConfigurationReply, ConfigurationRequest, ScheduledEventStatus, ScheduledEventsReply,
-    ScheduledEventsRequest, Setting, StoredProgramList, StoredProgramsReply, StoredProgramsRequest,
+    ScheduledEventsRequest, Setting, SettingReader, StoredProgramList, StoredProgramsReply,
+    StoredProgramsRequest,
 };
 use tonic::{Request, Response, Status};
 
@@ -93,6 +95,7 @@ impl Catalog for CatalogService {
             insert_id_readers: names.insert_id_readers,
             connection_id_readers: names.connection_id_readers,
             pending_ddl: pending_ddl.into_iter().map(Into::into).collect(),
+            setting_readers: programs.subscribe().borrow().setting_readers.to_wire(),
         });
         Ok(Response::new(StoredProgramsReply { version, list }))
     }
@@ -113,10 +116,20 @@ pub(crate) async fn stored_programs_of(
             untracked: list.untracked,
             insert_id_readers: list.insert_id_readers,
             connection_id_readers: list.connection_id_readers,
+            setting_readers: list
+                .setting_readers
+                .iter()
+                .filter_map(setting_reader)
+                .collect(),
         },
         pending_ddl: list.pending_ddl.into_iter().map(Vec::from).collect(),
     });
     Ok((reply.version, listing))
+}
+
+fn setting_reader(reader: &SettingReader) -> Option<(ExpressionSetting, String)> {
+    let name = String::from_utf8_lossy(&reader.name).into_owned();
+    Some((ExpressionSetting::from_name(&reader.setting)?, name))
 }
 
 pub(crate) async fn configuration_of(

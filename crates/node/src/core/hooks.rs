@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quorate_mysqld::{AdminSession, AdminSessionError, RetainDatadirError};
-use quorate_types::{Command, Epoch, LogIndex, LogReadError, NodeId};
+use quorate_types::{Command, Epoch, LogIndex, LogReadError, NodeId, TimeZones};
 
 /// The hooks of the jobs.
 pub(crate) struct JobHooks {
@@ -25,10 +25,12 @@ pub(crate) trait ProposalHook: Send + Sync {
     fn observer_for(&self, epoch: Epoch) -> Arc<dyn ProposalObserver>;
 }
 
-/// Sees the primary's transactions before they are proposed. It can delay a proposal, but not change or drop it.
+/// Sees the primary's transactions before they are proposed. It can delay a proposal, but not change its events or
+/// drop it.
 #[tonic::async_trait]
 pub(crate) trait ProposalObserver: Send + Sync {
-    async fn before_proposal(&self, command: &Command);
+    /// Returns the time zones to store beside the events.
+    async fn before_proposal(&self, command: &Command) -> TimeZones;
 }
 
 /// The ways in which a server that replays the log could get different results than the other servers did.

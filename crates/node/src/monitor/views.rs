@@ -53,6 +53,8 @@ pub(super) struct ViewCacheRefresh<H: Host> {
     /// The mysqld process whose views are in the cache.
     listed: Option<Arc<H::Process>>,
     has_server: bool,
+    /// Until then, table DDL causes no new list, so that a series of migrations does not keep the server listing.
+    next_for_tables: Instant,
     /// The list that came from the primary's node, while there is no local server.
     borrowed: Option<BorrowedListing>,
     /// The times of the first and the last of the consecutive failures.
@@ -71,6 +73,7 @@ impl<H: Host> ViewCacheRefresh<H> {
         Self {
             listed: None,
             has_server: false,
+            next_for_tables: Instant::now(),
             borrowed: None,
             failures: None,
         }
@@ -159,7 +162,12 @@ impl<N: Net, H: Host> PeriodicCheck<N, H> for ViewCacheRefresh<H> {
                 .accounts
                 .on_executed(&context.shared.health().executed);
         }
-        let is_due = is_new || views.is_stale(&context.shared.health().executed);
+        let started_at = Instant::now();
+        let is_due = is_new
+            || views.is_stale(
+                &context.shared.health().executed,
+                started_at >= self.next_for_tables,
+            );
         if self.has_server != process.is_some() {
             (self.has_server, self.borrowed, self.failures) = (process.is_some(), None, None);
         }
@@ -171,6 +179,7 @@ impl<N: Net, H: Host> PeriodicCheck<N, H> for ViewCacheRefresh<H> {
             self.borrow_programs(context).await
         } else if is_due {
             let refreshed = refresh_cache(context, run.server, is_new).await;
+            self.next_for_tables = started_at + started_at.elapsed() * 10;
             refreshed.map(|()| self.listed = process)
         } else {
             Ok(())

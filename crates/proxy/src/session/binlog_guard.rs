@@ -16,7 +16,7 @@ use crate::packets::response::{MAX_PAYLOAD_LENGTH, error_code};
 use crate::sql::SqlToken;
 use crate::sql::binlog_bypass::sql_log_bin_value;
 
-const ER_WRONG_VALUE_FOR_VAR: u16 = 1231;
+pub(super) const ER_WRONG_VALUE_FOR_VAR: u16 = 1231;
 const ER_MUST_CHANGE_PASSWORD: u16 = 1820;
 
 const ADVICE: &str = "Load dumps with `quorate load`, or create them with --set-gtid-purged=OFF";

@@ -15,6 +15,7 @@ use super::error::{CloseReason, MigrationError, PreparedStatementError};
 use super::pre_steps;
 use super::relay::{FULL_PACKET_BYTES, SessionRelay};
 use super::route::{CommandStage, PendingCommand, PreStep};
+use super::setting_guard;
 use super::state::{FoundRowsSource, SessionState, found_rows_query};
 use crate::backend::BackendPrimaryOrReplica;
 use crate::backend::drain::DrainStage;
@@ -175,7 +176,8 @@ impl<'a> ReadRouter<'a> {
             let was_last_command = self.last_read_at == Some(relay.state().response_count);
             return self.replicas.current().filter(|_| was_last_command);
         }
-        if !relay.state().may_read_from_replica() {
+        let (state, payload) = (relay.state(), &command[HEADER_BYTES..]);
+        if !state.may_read_from_replica() || setting_guard::may_refuse(payload, state) {
             return None;
         }
         let lost = relay.server_lost();

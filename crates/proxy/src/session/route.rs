@@ -12,6 +12,7 @@ use self::binlog::guard_binlog;
 use super::continuity::Continuity;
 use super::error::UnmigratableSessionState;
 use super::pause::SessionPause;
+use super::setting_guard::{SettingRisk, find_risk};
 use super::state::{FoundRowsSource, LostTransactionResponse, SessionState};
 use crate::backend::migration_state::FIRST_PROXY_SESSION_ID;
 use crate::packets::frames::{HEADER_BYTES, payload_length};
@@ -50,6 +51,8 @@ pub(super) enum Action {
     RejectHazard(ClusterHazard),
     /// Make sure that `sql_log_bin` is still on, and respond with an error otherwise.
     CheckBinlog,
+    /// Respond with an error if the session's settings would make the replicas differ.
+    CheckSetting(SettingRisk),
     /// Close the session, because only the previous server could respond as the client expects.
     Close(UnmigratableSessionState),
     /// Run one of the proxy's own queries first.
@@ -220,6 +223,7 @@ pub(super) fn route(command: &mut Command<'_>, state: &mut RouteState<'_, '_>) -
         .or_else(|| reject_xa_write(payload, &info, state))
         .or_else(|| guard_binlog(payload, &info, state))
         .or_else(|| pre_step(payload, &info, delivery, session).map(Action::RunFirst))
+        .or_else(|| guard_settings(payload, &info, session))
         .unwrap_or(delivery.map_or(Action::Forward, Action::Send));
     let needs_attention = action != Action::Forward || session.found_rows.must_copy_for(&info);
     command.info = Some(info);
@@ -228,6 +232,15 @@ pub(super) fn route(command: &mut Command<'_>, state: &mut RouteState<'_, '_>) -
         true => Action::RouteRead,
         false => action,
     }
+}
+
+fn guard_settings(payload: &[u8], info: &StatementInfo, session: &SessionState) -> Option<Action> {
+    let risk = find_risk(payload, info, session)?;
+    // The proxy's own query would consume the changes that the server has yet to report.
+    Some(match session.status.is_stale() {
+        true => Action::RunFirst(PreStep::RefreshState),
+        false => Action::CheckSetting(risk),
+    })
 }
 
 fn is_one_phase_commit(payload: &[u8], info: &StatementInfo, state: &RouteState<'_, '_>) -> bool {

@@ -34,6 +34,7 @@ use tokio::sync::watch;
 
 use quorate_sql::ClientCharset;
 
+use super::setting_guard::{self, SettingUse};
 use crate::login::authenticate::ClientAccount;
 use crate::packets::error_packet::ER_LOCK_DEADLOCK;
 use crate::packets::protocol::{
@@ -55,6 +56,7 @@ use crate::sql::kill::KillStatement;
 use crate::sql::pin_reason::SessionPinReason;
 use crate::sql::raw_text;
 use crate::sql::session_setting::SessionSetting;
+use crate::sql::setting_readers::SettingReaders;
 use crate::sql::stored_programs::StoredPrograms;
 use crate::sql::syntax::contains_ignore_case;
 use crate::sql::transaction::{StatementCommitBehavior, TransactionEffect, TransactionRole};
@@ -104,6 +106,7 @@ pub(super) struct SessionState {
     pub(super) connection_id: ConnectionIdTracker,
     pub(super) found_rows: FoundRowsSource,
     pub(super) view: StableView,
+    pub(super) setting_use: SettingUse,
     /// Whether `sql_log_bin` may have been turned off since the server last confirmed that it is on.
     pub(super) may_bypass_binlog: bool,
     /// The session's `lock_wait_timeout`, while the server still has the one that the proxy set for a schema change.
@@ -511,6 +514,10 @@ impl SessionState {
         self.variables.finish_reading(values.len(), &mut self.pins);
     }
 
+    pub(super) fn setting_readers(&self) -> &SettingReaders {
+        &self.programs.setting_readers
+    }
+
     pub(super) fn set_programs(&mut self, programs: &Arc<StoredPrograms>) {
         if !Arc::ptr_eq(&self.programs, programs) {
             self.programs = programs.clone();
@@ -714,6 +721,7 @@ impl PacketObserver for SessionState {
             if info.alters_table {
                 self.status.set_empty_transaction(None);
             }
+            setting_guard::on_command(self, &info);
             self.command.set_info(info);
         }
         self.prepared.on_command(self.command.stored());

@@ -22,6 +22,7 @@ use crate::sql::syntax::is_one_of;
 use crate::sql::transaction::{StatementCommitBehavior, TransactionEffect};
 use crate::sql::view_change::ViewChange;
 use crate::sql::{SqlDialect, SqlToken, SqlTokenizer, raw_text};
+use quorate_sql::ExpressionSetting;
 use scanner::{TokenScanner, scan_effect};
 use set::analyze_set;
 
@@ -182,6 +183,10 @@ pub(crate) struct StatementInfo {
     pub(crate) xa_logging: XaLogging,
     pub(crate) binlog_bypass: BinlogBypass,
     pub(crate) hazard: Option<ClusterHazard>,
+    /// The settings of expressions that the command may assign in its session.
+    pub(crate) assigned_settings: Vec<ExpressionSetting>,
+    /// Whether any statement of the command reads or writes rows, as opposed to changing definitions or the session.
+    pub(crate) uses_rows: bool,
     /// The effects of the command's statements on locks and snapshots, in order.
     pub(crate) view_changes: Vec<ViewChange>,
     /// For `COM_STMT_PREPARE`, the analysis of the statement that it prepares.
@@ -352,6 +357,11 @@ impl StatementInfo {
             hazard: executed_now(parts, &all, dialect)
                 .filter_map(|one| one.hazard)
                 .max(),
+            assigned_settings: all
+                .iter()
+                .flat_map(|one| one.assigned_settings.clone())
+                .collect(),
+            uses_rows: any(|one| one.uses_rows) && !defines_program(text, dialect),
             view_changes: all
                 .iter()
                 .flat_map(|one| one.view_changes.clone())
@@ -395,19 +405,7 @@ impl StatementInfo {
             _ if kind == StatementKind::Set => keyword_effect,
             _ => scanner.into_effect().unwrap_or(keyword_effect),
         };
-        let may_hold = match effect {
-            SessionStateEffect::Pin(name) => matches!(
-                name,
-                SessionPinReason::LockedTables
-                    | SessionPinReason::NamedLock
-                    | SessionPinReason::TemporaryTable
-            ),
-            _ => {
-                matches!(kind, StatementKind::Drop(_) | StatementKind::Unlock)
-                    || is_one_of(second.as_ref(), &["release_lock", "release_all_locks"])
-            }
-        };
-        let held = may_hold
+        let held = may_change_resource(&effect, kind, second)
             .then(|| sole_resource_change(text, dialect))
             .flatten();
         info.view_changes
@@ -431,9 +429,61 @@ impl StatementInfo {
                 false => BinlogBypass::of_statement(kind, text, dialect),
             },
             hazard: ClusterHazard::of_statement(kind, text, dialect),
+            assigned_settings: assigned_settings(kind, text, dialect),
+            uses_rows: uses_rows(kind),
             ..info
         }
     }
+}
+
+/// Returns whether a statement may acquire or release a lock or a temporary table.
+fn may_change_resource(
+    effect: &SessionStateEffect,
+    kind: StatementKind,
+    second: Option<SqlToken<'_>>,
+) -> bool {
+    match *effect {
+        SessionStateEffect::Pin(name) => matches!(
+            name,
+            SessionPinReason::LockedTables
+                | SessionPinReason::NamedLock
+                | SessionPinReason::TemporaryTable
+        ),
+        _ => {
+            matches!(kind, StatementKind::Drop(_) | StatementKind::Unlock)
+                || is_one_of(second.as_ref(), &["release_lock", "release_all_locks"])
+        }
+    }
+}
+
+fn uses_rows(kind: StatementKind) -> bool {
+    use StatementKind::{Call, Delete, Do, Insert, Load, Replace, Update};
+    kind.is_query() || matches!(kind, Call | Delete | Do | Insert | Load | Replace | Update)
+}
+
+fn assigned_settings(
+    kind: StatementKind,
+    text: &[u8],
+    dialect: SqlDialect,
+) -> Vec<ExpressionSetting> {
+    let is_assigned = |setting: &ExpressionSetting| {
+        let names = [setting.name()];
+        SqlTokenizer::with_dialect(text, dialect)
+            .pairs()
+            .any(|(target, next)| {
+                let is_named = target.is_system_variable(&names)
+                    || target
+                        .identifier()
+                        .is_some_and(|name| name.eq_ignore_ascii_case(names[0].as_bytes()));
+                is_named && matches!(next, SqlToken::Symbol(b'=') | SqlToken::Assign)
+            })
+    };
+    let candidates = ExpressionSetting::ALL
+        .into_iter()
+        .filter(|_| kind == StatementKind::Set);
+    let candidates = candidates
+        .filter(|setting| quorate_sql::contains_ignore_case(text, setting.name().as_bytes()));
+    candidates.filter(is_assigned).collect()
 }
 
 const PROGRAM_KINDS: &[&str] = &["procedure", "function", "trigger", "event"];

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::sql::{SqlToken, SqlTokenizer};
+use crate::sql::{SqlDialect, SqlToken, SqlTokenizer};
 
 /// A set of object names that matches conservatively, however a client spells them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -62,6 +62,12 @@ pub(crate) fn is_unambiguous(name: &[u8]) -> bool {
     // `?` is the placeholder for ambiguous names in `to_list`.
     let is_ambiguous = |byte: &u8| matches!(byte, b'`' | b'"' | b'\\' | 0x80.. | b'?');
     !name.iter().any(is_ambiguous)
+}
+
+/// Returns whether any word of a statement may be one of `names`.
+pub(crate) fn mentions_any(text: &[u8], dialect: SqlDialect, names: &SqlObjectNameSet) -> bool {
+    let is_match = |token| unquoted_name(token).is_some_and(|name| names.may_contain(name));
+    !names.is_empty() && SqlTokenizer::with_dialect(text, dialect).any(is_match)
 }
 
 /// Returns the identifier in a token, without its quotes.

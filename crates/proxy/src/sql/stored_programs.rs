@@ -6,7 +6,10 @@
 
 use std::collections::BTreeSet;
 
-use crate::sql::names::{SqlObjectNameSet, defined_names, is_unambiguous, unquoted_name};
+use crate::sql::names::{
+    SqlObjectNameSet, defined_names, is_unambiguous, mentions_any, unquoted_name,
+};
+use crate::sql::setting_readers::SettingReaders;
 use crate::sql::{SqlDialect, SqlToken, SqlTokenizer};
 use quorate_wire::v1::ProxyPrograms;
 
@@ -28,6 +31,7 @@ pub struct StoredPrograms {
     insert_id_readers: SqlObjectNameSet,
     /// Routines and views that use `CONNECTION_ID()`, and tables whose triggers do.
     connection_id_readers: SqlObjectNameSet,
+    pub setting_readers: SettingReaders,
 }
 
 impl StoredPrograms {
@@ -88,6 +92,7 @@ impl StoredPrograms {
     /// Accounts for a DDL statement that is about to define a stored program, whose effects are
     /// still unknown.
     pub fn add_pending_ddl(&mut self, text: &[u8]) {
+        self.setting_readers.add_pending_program(text);
         // The new program may take the name of any known procedure.
         self.tracked_procedures.clear();
         for name in defined_names(text) {
@@ -96,6 +101,11 @@ impl StoredPrograms {
             self.connection_id_readers.add(name);
             self.implicitly_run.iter_mut().for_each(|all| all.add(name));
         }
+    }
+
+    /// Accounts for a DDL statement that is about to change a table.
+    pub fn add_pending_table_ddl(&mut self, text: &[u8]) {
+        self.setting_readers.add_pending_tables(text);
     }
 
     pub(crate) fn has_untracked(&self) -> bool {
@@ -167,6 +177,7 @@ impl From<&StoredPrograms> for ProxyPrograms {
                 .unwrap_or_default(),
             insert_id_readers: list(&programs.insert_id_readers),
             connection_id_readers: list(&programs.connection_id_readers),
+            setting_readers: programs.setting_readers.to_wire(),
         }
     }
 }
@@ -186,13 +197,9 @@ impl From<ProxyPrograms> for StoredPrograms {
                 .then(|| programs.implicitly_run.iter().collect()),
             insert_id_readers: programs.insert_id_readers.iter().collect(),
             connection_id_readers: programs.connection_id_readers.iter().collect(),
+            setting_readers: SettingReaders::from_wire(&programs.setting_readers),
         }
     }
-}
-
-fn mentions_any(text: &[u8], dialect: SqlDialect, names: &SqlObjectNameSet) -> bool {
-    let is_match = |token| unquoted_name(token).is_some_and(|name| names.may_contain(name));
-    !names.is_empty() && SqlTokenizer::with_dialect(text, dialect).any(is_match)
 }
 
 #[cfg(test)]

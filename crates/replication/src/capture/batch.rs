@@ -27,8 +27,8 @@ pub(super) struct ProposalBatcher {
 }
 
 /// Upper bound on the bytes that the encoding adds to each transaction: the GTID with its tag, the
-/// checksum and length fields.
-const ENCODING_OVERHEAD_BYTES: usize = 96;
+/// checksum, the time zone and length fields.
+const ENCODING_OVERHEAD_BYTES: usize = 96 + 68;
 
 impl ProposalBatcher {
     pub(super) fn new(epoch: Epoch, first_number: u64, entry_bytes_max: usize) -> Self {
@@ -58,6 +58,7 @@ impl ProposalBatcher {
                 proposals.push(TransactionBatchProposal {
                     bytes: captured.bytes.len(),
                     command: Command::Fragment(Fragment {
+                        time_zone: None,
                         epoch: self.epoch,
                         number,
                         gtid: captured.gtid,
@@ -101,6 +102,7 @@ impl ProposalBatcher {
         }
         proposals.push(TransactionBatchProposal {
             command: Command::Transactions(TransactionBatch {
+                time_zones: quorate_types::TimeZones::new(),
                 epoch: self.epoch,
                 first_number: number,
                 source: captured.source,

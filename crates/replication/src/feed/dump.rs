@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_binlog::{BlobUpdateEventSplitter, correct_server_text, replace_hidden_copy};
+use quorate_binlog::{
+    BlobUpdateEventSplitter, add_time_zone, correct_server_text, replace_hidden_copy,
+};
 use quorate_mysql_wire::{PacketError, PacketReader, ServerError};
 use quorate_types::{
     AcceptedEntry, AcceptedTransaction, Gtid, GtidSet, LogReadError, ReadIndexError, Rule,
@@ -272,7 +274,8 @@ impl<L: CommittedLog> ConsumerBinlogDump<L> {
             self.sink
                 .enter_file(entry.epoch, &entry.source, position)
                 .await?;
-            self.send_transaction(transaction).await?;
+            let zone = entry.time_zones.get(&gtid).map(String::as_str);
+            self.send_transaction(transaction, zone).await?;
             self.sink.end_transaction()?;
             self.request.executed.insert(gtid);
             if let Some(replica) = self.local_replica.clone()
@@ -289,6 +292,7 @@ impl<L: CommittedLog> ConsumerBinlogDump<L> {
     async fn send_transaction(
         &mut self,
         transaction: &AcceptedTransaction,
+        zone: Option<&str>,
     ) -> Result<(), DumpError> {
         if let Some(replacement) = self.replacement_for(transaction).await? {
             return Ok(self.sink.push(&replacement).await?);
@@ -296,13 +300,13 @@ impl<L: CommittedLog> ConsumerBinlogDump<L> {
         let gtid = transaction.gtid();
         match transaction {
             AcceptedTransaction::Complete(complete) => {
-                self.send_complete(gtid, &complete.events).await
+                self.send_complete(gtid, &complete.events, zone).await
             }
             AcceptedTransaction::Fragmented(parts) if self.options.workarounds.has_failed(gtid) => {
                 let events = self.read_all_fragments(*parts).await?;
-                self.send_complete(gtid, &events).await
+                self.send_complete(gtid, &events, zone).await
             }
-            AcceptedTransaction::Fragmented(parts) => self.send_fragments(*parts).await,
+            AcceptedTransaction::Fragmented(parts) => self.send_fragments(*parts, zone).await,
         }
     }
 
@@ -360,7 +364,15 @@ impl<L: CommittedLog> ConsumerBinlogDump<L> {
     }
 
     /// Sends a complete transaction, with the corrections that appliers need.
-    async fn send_complete(&mut self, gtid: Gtid, events: &Bytes) -> Result<(), DumpError> {
+    async fn send_complete(
+        &mut self,
+        gtid: Gtid,
+        events: &Bytes,
+        zone: Option<&str>,
+    ) -> Result<(), DumpError> {
+        // The sink reports damaged events.
+        let with_zone = zone.and_then(|zone| add_time_zone(events, zone).ok());
+        let events = with_zone.as_ref().unwrap_or(events);
         let workarounds = &self.options.workarounds;
         let rewritten = workarounds.rewrite(gtid, events, self.is_local_server);
         let events = rewritten.as_ref().unwrap_or(events);
@@ -417,9 +429,10 @@ impl<L: CommittedLog> ConsumerBinlogDump<L> {
 
     async fn send_fragments(
         &mut self,
-        mut unread: TransactionFragmentCursor,
+        all: TransactionFragmentCursor,
+        mut zone: Option<&str>,
     ) -> Result<(), DumpError> {
-        let mut splitter = BlobUpdateEventSplitter::default();
+        let (mut unread, mut splitter) = (all, BlobUpdateEventSplitter::default());
         while !unread.is_empty() {
             let parts = self
                 .log
@@ -429,7 +442,15 @@ impl<L: CommittedLog> ConsumerBinlogDump<L> {
             if parts.is_empty() {
                 return Err(BinlogSendError::TruncatedEvent.into());
             }
-            for part in parts {
+            for mut part in parts {
+                if let Some(zone) = zone.take() {
+                    let Ok(with_zone) = add_time_zone(&part, zone) else {
+                        // The first statement is compressed together with the rest.
+                        let events = self.read_all_fragments(all).await?;
+                        return self.send_complete(all.gtid, &events, Some(zone)).await;
+                    };
+                    part = with_zone;
+                }
                 self.send_bytes(&mut splitter, part).await?;
             }
         }

@@ -120,6 +120,9 @@ pub struct Transaction {
     /// The binlog events as the primary wrote them, starting with the GTID event.
     #[prost(bytes = "bytes", tag = "3")]
     pub events: ::prost::bytes::Bytes,
+    /// The time zone of the writer's session, if a replica needs it and `events` lacks it.
+    #[prost(string, tag = "4")]
+    pub time_zone: ::prost::alloc::string::String,
 }
 /// One fragment of a transaction that is too large for a single log entry.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -142,6 +145,9 @@ pub struct Fragment {
     pub source: ::core::option::Option<BinlogSource>,
     #[prost(bytes = "bytes", tag = "7")]
     pub bytes: ::prost::bytes::Bytes,
+    /// As in `Transaction`. Set only on the last fragment.
+    #[prost(string, tag = "8")]
+    pub time_zone: ::prost::alloc::string::String,
 }
 /// The length and checksums that the fragments of a transaction must match when they are joined.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6046,7 +6052,7 @@ pub struct StoredProgramsRequest {
     #[prost(uint64, optional, tag = "1")]
     pub version: ::core::option::Option<u64>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StoredProgramsReply {
     #[prost(uint64, tag = "1")]
     pub version: u64,
@@ -6055,7 +6061,7 @@ pub struct StoredProgramsReply {
     pub list: ::core::option::Option<StoredProgramList>,
 }
 /// The lowercase names, without schemas, of routines, views and tables with triggers.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StoredProgramList {
     #[prost(string, repeated, tag = "1")]
     pub all: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
@@ -6071,6 +6077,16 @@ pub struct StoredProgramList {
     /// The statements that may have defined objects since they were listed.
     #[prost(bytes = "bytes", repeated, tag = "6")]
     pub pending_ddl: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(message, repeated, tag = "7")]
+    pub setting_readers: ::prost::alloc::vec::Vec<SettingReader>,
+}
+/// A table whose stored columns, indexes or checks depend on a session variable, or an object that uses such a table.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SettingReader {
+    #[prost(string, tag = "1")]
+    pub setting: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub name: ::prost::bytes::Bytes,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ScheduledEventsRequest {}
@@ -9231,7 +9247,7 @@ pub mod proxy_view {
     }
 }
 /// The names of the stored programs, grouped by their effects on a session.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ProxyPrograms {
     #[prost(bool, tag = "1")]
     pub is_unlisted: bool,
@@ -9247,6 +9263,8 @@ pub struct ProxyPrograms {
     pub insert_id_readers: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
     #[prost(bytes = "bytes", repeated, tag = "7")]
     pub connection_id_readers: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(message, repeated, tag = "8")]
+    pub setting_readers: ::prost::alloc::vec::Vec<SettingReader>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ProxyAccountRequest {

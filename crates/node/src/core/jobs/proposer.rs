@@ -19,8 +19,13 @@ pub(super) struct RaftProposalSubmitter {
 }
 
 impl Propose for RaftProposalSubmitter {
-    async fn propose(&self, command: Command) -> oneshot::Receiver<ProposalOutcome> {
-        self.observer.before_proposal(&command).await;
+    async fn propose(&self, mut command: Command) -> oneshot::Receiver<ProposalOutcome> {
+        let mut zones = self.observer.before_proposal(&command).await;
+        match &mut command {
+            Command::Transactions(batch) => batch.time_zones = zones,
+            Command::Fragment(fragment) => fragment.time_zone = zones.remove(&fragment.gtid),
+            _ => {}
+        }
         self.consensus.propose(self.epoch.0.leader, command).await
     }
 }

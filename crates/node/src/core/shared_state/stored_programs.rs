@@ -29,8 +29,9 @@ pub(crate) struct ProgramListing {
 struct CacheState {
     /// The last list, from the local server or the primary's node.
     listing: Option<ProgramListing>,
-    /// Statements that define programs, and that the local server may not have executed yet.
-    pending: BTreeMap<Gtid, Vec<u8>>,
+    /// Statements that the local server may not have executed yet, and whether each may define a program. The others only
+    /// change tables.
+    pending: BTreeMap<Gtid, (Vec<u8>, bool)>,
     /// Changes whenever the other fields do.
     version: u64,
 }
@@ -38,8 +39,19 @@ struct CacheState {
 impl CacheState {
     fn current(&self) -> Option<ProgramListing> {
         let mut listing = self.listing.clone()?;
-        listing.pending_ddl.extend(self.pending.values().cloned());
+        let programs = self.pending.values().filter(|(_, is_program)| *is_program);
+        listing
+            .pending_ddl
+            .extend(programs.map(|(text, _)| text.clone()));
         Some(listing)
+    }
+}
+
+fn add_ddl(programs: &mut StoredPrograms, text: &[u8], is_program: bool) {
+    // A table's default can make its definition count as a program.
+    programs.add_pending_table_ddl(text);
+    if is_program {
+        programs.add_pending_ddl(text);
     }
 }
 
@@ -57,21 +69,36 @@ impl StoredProgramCache {
         self.published.subscribe()
     }
 
-    pub(super) fn add_pending(&self, gtid: Gtid, text: &[u8]) {
+    /// Returns whether a statement may change which tables depend on a session setting.
+    pub(super) fn is_affected_by_table_ddl(&self, text: &[u8]) -> bool {
+        let programs = self.published.borrow();
+        programs.is_unlisted() || !programs.setting_readers.affected_by(text).is_empty()
+    }
+
+    pub(super) fn add_pending(&self, gtid: Gtid, text: &[u8], is_program: bool) {
         let mut state = self.state.lock();
-        state.pending.insert(gtid, text.to_vec());
+        state.pending.insert(gtid, (text.to_vec(), is_program));
         state.version += 1;
         self.published
-            .send_modify(|programs| Arc::make_mut(programs).add_pending_ddl(text));
+            .send_modify(|programs| add_ddl(Arc::make_mut(programs), text, is_program));
     }
 
     /// Returns whether a pending statement is among the `executed` transactions.
-    pub(super) fn is_stale(&self, executed: &GtidSet) -> bool {
+    pub(super) fn is_stale(&self, executed: &GtidSet, counts_table_ddl: bool) -> bool {
+        let state = self.state.lock();
+        let mut executed = state
+            .pending
+            .iter()
+            .filter(|(gtid, _)| executed.contains(**gtid));
+        executed.any(|(_, (_, is_program))| *is_program || counts_table_ddl)
+    }
+
+    pub(crate) fn has_pending_table_ddl(&self) -> bool {
         self.state
             .lock()
             .pending
-            .keys()
-            .any(|gtid| executed.contains(*gtid))
+            .values()
+            .any(|(_, is_program)| !is_program)
     }
 
     /// Replaces the list with one that covers at least the `executed` transactions.
@@ -83,8 +110,12 @@ impl StoredProgramCache {
         let mut programs = StoredPrograms::new(names.untracked, names.procedures, names.all)
             .with_insert_id_readers(names.insert_id_readers)
             .with_connection_id_readers(names.connection_id_readers);
-        for text in listing.pending_ddl.iter().chain(state.pending.values()) {
+        programs.setting_readers = names.setting_readers.into_iter().collect();
+        for text in &listing.pending_ddl {
             programs.add_pending_ddl(text);
+        }
+        for (text, is_program) in state.pending.values() {
+            add_ddl(&mut programs, text, *is_program);
         }
         state.listing = Some(listing);
         set_if_changed(&self.published, Arc::new(programs));
@@ -111,14 +142,14 @@ mod tests {
         let published = || StoredPrograms::clone(&cache.subscribe().borrow());
         assert_eq!(published(), StoredPrograms::unlisted());
         let ddl = b"CREATE FUNCTION f() RETURNS INT RETURN GET_LOCK('a', 0)";
-        cache.add_pending(gtid(5), ddl);
+        cache.add_pending(gtid(5), ddl, true);
 
         cache.on_listed(&up_to(4), ProgramListing::default());
         let mut expected = StoredPrograms::new([], [], []);
         expected.add_pending_ddl(ddl);
         assert_eq!(published(), expected);
 
-        assert!(!cache.is_stale(&up_to(4)) && cache.is_stale(&up_to(5)));
+        assert!(!cache.is_stale(&up_to(4), false) && cache.is_stale(&up_to(5), false));
         cache.on_listed(&up_to(5), ProgramListing::default());
         assert_eq!(published(), StoredPrograms::new([], [], []));
     }

@@ -8,7 +8,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorate_binlog::{is_standalone_statement, stored_program_ddl_text, view_ddl_text};
+use quorate_binlog::{
+    is_standalone_statement, stored_program_ddl_text, table_ddl_text, view_ddl_text,
+};
 use quorate_proxy::{ServerDependentViewNames, ViewDefinition};
 use quorate_types::{Gtid, GtidSet};
 use tokio::sync::watch;
@@ -45,14 +47,16 @@ impl SqlViewCache {
             self.accounts.record(gtid);
         }
         let (view, routine) = (view_ddl_text(events), stored_program_ddl_text(events));
-        if view.is_none() && routine.is_none() {
+        let table =
+            table_ddl_text(events).filter(|text| self.programs.is_affected_by_table_ddl(text));
+        if view.is_none() && routine.is_none() && table.is_none() {
             return;
         }
         let mut state = self.state.lock();
         let listed = state.listed.as_ref();
         let is_pending = listed.is_none_or(|(_, executed)| !executed.contains(gtid));
-        if let Some(text) = routine.filter(|_| is_pending) {
-            self.programs.add_pending(gtid, text);
+        if let Some(text) = routine.or(table).filter(|_| is_pending) {
+            self.programs.add_pending(gtid, text, routine.is_some());
         }
         if let Some(text) = view.filter(|_| is_pending) {
             state.pending_views.insert(gtid, text.to_vec());
@@ -100,14 +104,15 @@ impl SqlViewCache {
         }
     }
 
-    /// Returns whether mysqld has created views or routines since they were last listed.
-    pub(crate) fn is_stale(&self, executed: &GtidSet) -> bool {
+    /// Returns whether mysqld has created views or routines since they were last listed, or with `counts_table_ddl`, has
+    /// changed a table that may depend on a session setting.
+    pub(crate) fn is_stale(&self, executed: &GtidSet, counts_table_ddl: bool) -> bool {
         let state = self.state.lock();
         state
             .pending_views
             .keys()
             .any(|gtid| executed.contains(*gtid))
-            || self.programs.is_stale(executed)
+            || self.programs.is_stale(executed, counts_table_ddl)
     }
 }
 
@@ -146,7 +151,7 @@ mod tests {
         assert!(names_added.has_changed().unwrap());
         names_added.mark_unchanged();
 
-        assert!(!views.is_stale(&up_to(5)) && views.is_stale(&up_to(6)));
+        assert!(!views.is_stale(&up_to(5), false) && views.is_stale(&up_to(6), false));
         let plain = ViewDefinition {
             name: "v".to_owned(),
             definition: "select `t`.`a` AS `a` from `app`.`t`".to_owned(),

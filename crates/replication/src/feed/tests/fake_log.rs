@@ -134,6 +134,7 @@ fn entry(
     transactions: &[(Gtid, Bytes)],
 ) -> AcceptedEntry {
     AcceptedEntry {
+        time_zones: quorate_types::TimeZones::new(),
         index,
         epoch,
         source: source.clone(),
