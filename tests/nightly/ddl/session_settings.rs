@@ -116,7 +116,7 @@ async fn settings_reach_the_replicas_after_the_nodes_sessions_were_killed() {
     let alter = "ALTER TABLE parts ADD c DECIMAL(40, 20) AS (a / b) STORED";
     client.run(alter).await.expect(alter);
     let (gtids, value) = (root.gtid_executed().await, "SELECT c FROM app.parts");
-    let expected = client.value(value).await.expect("read the value");
+    let expected = root.value(value).await.expect("read the value");
     for replica in cluster.others(primary) {
         // A later check would replace a different replica with a clone, so read it at once.
         let mut root = cluster.node(replica).root().await;
