@@ -3,5 +3,6 @@
 mod auto_increment;
 mod crash_recovery;
 mod failed_alter;
+mod inexact_definitions;
 mod permissive_settings;
 mod session_settings;

@@ -34,19 +34,19 @@ pub fn split_row_events(
     events: &Bytes,
     is_selected: impl Fn(&[u8]) -> bool,
 ) -> Result<Option<Bytes>, EventError> {
-    split_few_row_events(events, is_selected, usize::MAX)
+    split_few_row_events(events, |name| is_selected(name).then_some(usize::MAX))
 }
 
-/// Like [`split_row_events`], but returns `None` if that would add more than `added_max` events.
+/// Like [`split_row_events`], but returns `None` if that would add more events than `added_max` returns for a table. It
+/// returns `None` for a table that is not selected.
 ///
 /// # Errors
 /// If an event is malformed or damaged.
 pub fn split_few_row_events(
     events: &Bytes,
-    is_selected: impl Fn(&[u8]) -> bool,
-    added_max: usize,
+    added_max: impl Fn(&[u8]) -> Option<usize>,
 ) -> Result<Option<Bytes>, EventError> {
-    let mut selected: BTreeMap<u64, TableMap> = BTreeMap::new();
+    let mut selected: BTreeMap<u64, (TableMap, usize)> = BTreeMap::new();
     let (mut output, mut added) = (Vec::new(), 0);
     let mut rest = events.clone();
     while !rest.is_empty() {
@@ -54,18 +54,18 @@ pub fn split_few_row_events(
         match event.event_type() {
             EventType::TABLE_MAP => {
                 let map = TableMap::parse(event.body())?;
-                if is_selected(&[&map.schema[..], b".", &map.name].concat()) {
-                    selected.insert(map.id, map);
+                if let Some(limit) = added_max(&[&map.schema[..], b".", &map.name].concat()) {
+                    selected.insert(map.id, (map, limit));
                 } else {
                     selected.remove(&map.id);
                 }
             }
             EventType::UPDATE_ROWS | EventType::PARTIAL_UPDATE_ROWS | EventType::DELETE_ROWS => {
                 let table_id = Cursor::new(event.body()).uint(FLAGS_OFFSET)?;
-                if let Some(map) = selected.get(&table_id) {
+                if let Some((map, limit)) = selected.get(&table_id) {
                     added +=
                         write_row_groups(&event, map, |_| true, &mut output)?.saturating_sub(1);
-                    if added > added_max {
+                    if added > *limit {
                         return Ok(None);
                     }
                     continue;
@@ -241,7 +241,9 @@ mod tests {
     #[test]
     fn transaction_with_too_many_rows_is_not_split() {
         let split = |added_max| {
-            split_few_row_events(&transaction(MIXED), |name| name == b"app.t1", added_max)
+            split_few_row_events(&transaction(MIXED), |name| {
+                (name == b"app.t1").then_some(added_max)
+            })
         };
         assert!(split(2).unwrap().is_some());
         assert_eq!(split(1), Ok(None));

@@ -112,6 +112,7 @@ pub use session::source_channel::{
 pub use session::stored_programs::StoredProgramNames;
 pub use session::suspect_tables::PossiblyDivergedTables;
 pub use session::table_readers::TableReader;
+pub use session::unlogged_settings::TimeZoneSource;
 pub use session::verify::{BaseTable, Definitions, KeyRange, TableName};
 pub use session::xa_deadlock::XaDeadlock;
 pub use settings::history::{

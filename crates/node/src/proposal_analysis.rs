@@ -20,6 +20,7 @@ use crate::core::server::ManagedServer;
 use crate::core::shared_state::pending_checks::PendingConsistencyChecks;
 use crate::core::shared_state::views::SqlViewCache;
 use crate::settings::statement_settings::{StatementBasedTransaction, StatementSettingsSender};
+use crate::settings::time_zones::TimeZoneReader;
 
 /// Starts the analysis of the proposals in each epoch.
 pub(crate) struct ProposalAnalysis<N, H: Host> {
@@ -35,6 +36,7 @@ impl<N: Net, H: Host> ProposalHook for ProposalAnalysis<N, H> {
             pending_checks: self.context.shared.pending_checks.clone(),
             views: self.context.serving.views.clone(),
             programs: self.context.serving.views.programs.subscribe(),
+            time_zones: TimeZoneReader::start(&self.server),
             last_zone: Mutex::default(),
             sync_settings: StatementSettingsSender::start(&self.context, &self.server),
             throttle: self.throttle.clone(),
@@ -48,6 +50,7 @@ struct EpochAnalysis<N, H: Host> {
     pending_checks: watch::Sender<PendingConsistencyChecks>,
     views: Arc<SqlViewCache>,
     programs: watch::Receiver<Arc<StoredPrograms>>,
+    time_zones: TimeZoneReader<N, H>,
     last_zone: Mutex<Option<String>>,
     sync_settings: Arc<StatementSettingsSender<N, H>>,
     throttle: WriteThrottle,
@@ -92,7 +95,7 @@ impl<N: Net, H: Host> EpochAnalysis<N, H> {
         }
     }
 
-    /// If the server does not report a zone, as while an account statement waits for its commit, the transaction gets the
+    /// If the server does not report a zone, the transaction gets the
     /// last zone that was read, and its tables are compared afterwards.
     async fn read_time_zones(&self, command: &Command) -> TimeZones {
         let missing = self.find_missing_zones(command);
@@ -100,13 +103,14 @@ impl<N: Net, H: Host> EpochAnalysis<N, H> {
             return TimeZones::new();
         }
         let gtids = missing.iter().map(|(gtid, _)| *gtid).collect();
-        let mut zones = self.sync_settings.clone().read_time_zones(gtids).await;
+        let mut zones = self.time_zones.read(gtids).await;
         let mut last_zone = self.last_zone.lock();
         for (gtid, schemas) in missing {
             if let Some(zone) = zones.get(&gtid) {
                 *last_zone = Some(zone.clone());
                 continue;
             }
+            tracing::info!(%gtid, "failed to read the time zone of a committing session; its tables will be compared");
             zones.extend(last_zone.clone().map(|zone| (gtid, zone)));
             let recomputed = NondeterministicChanges {
                 written_schemas: schemas.into_iter().collect(),

@@ -3,3 +3,4 @@
 pub(crate) mod settings_history;
 pub(crate) mod shared_settings;
 pub(crate) mod statement_settings;
+pub(crate) mod time_zones;

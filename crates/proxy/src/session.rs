@@ -23,6 +23,7 @@ mod client;
 mod closing;
 mod continuity;
 mod crash_check;
+mod definition_guard;
 mod drain;
 mod error;
 mod fingerprint;
@@ -383,6 +384,15 @@ impl<'s, 'p> ClientSession<'s, 'p> {
     /// Sends a command to the server, and forwards any part of the response that the pump cannot.
     async fn send(&mut self, command: PendingCommand, delivery: Delivery) -> Result<(), Interrupt> {
         let relay = &mut *self.relay;
+        if delivery == Delivery::CheckedDefinition {
+            match Box::pin(definition_guard::check(relay, &command.packet)).await {
+                Ok(true) => {}
+                result => {
+                    self.pending = result.is_err().then_some(command);
+                    return result.map(drop);
+                }
+            }
+        }
         if delivery == Delivery::BinlogDump && relay.proxy.is_standalone() {
             let error = |sequence| error_packet::not_routed(sequence, NO_BINLOG_DUMP);
             return reject_unsent(relay, &command.packet, error).await;
@@ -425,6 +435,7 @@ impl<'s, 'p> ClientSession<'s, 'p> {
                 }
             }
             Delivery::Plain
+            | Delivery::CheckedDefinition
             | Delivery::Coordinated
             | Delivery::Kill(_)
             | Delivery::OnePhaseCommit

@@ -12,6 +12,7 @@ pub(crate) mod binlog_bypass;
 pub(crate) mod cluster_hazard;
 pub(crate) mod external_effects;
 mod functions;
+pub(crate) mod inexact_definition;
 pub(crate) mod kill;
 pub(crate) mod names;
 pub(crate) mod pin_reason;

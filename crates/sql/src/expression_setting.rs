@@ -4,6 +4,9 @@
 
 use crate::token::SqlToken;
 
+/// The user variable into which the proxy copies a session's time zone, without its `@`.
+pub const TIME_ZONE_VARIABLE: &str = "quorate_time_zone";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ExpressionSetting {
     /// Read for each row, so that a transaction can carry it to the replicas.

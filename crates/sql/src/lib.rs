@@ -22,7 +22,7 @@ mod system_schemas;
 mod token;
 
 pub use dialect::{ClientCharset, ServerVersion, SqlDialect};
-pub use expression_setting::ExpressionSetting;
+pub use expression_setting::{ExpressionSetting, TIME_ZONE_VARIABLE};
 pub use kind::{DdlTarget, StatementKind};
 pub use lexer::SqlTokenizer;
 pub use lists::{split_at_commas, split_list, split_parenthesized, split_statements, statements};

@@ -129,6 +129,39 @@ async fn settings_that_cannot_be_carried_are_refused_for_dependent_tables_only()
     cluster.stop();
 }
 
+/// An account statement that waits for its commit keeps the node from reading the settings of other sessions.
+#[tokio::test(flavor = "multi_thread")]
+async fn zones_are_carried_while_accounts_change() {
+    const ROUNDS: usize = 40;
+    let cluster = Cluster::start("zones-and-accounts", BINARY, ClusterOptions::default()).await;
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
+    cluster.connect(primary).await.run_all(&TABLES).await;
+    let mut root = cluster.node(primary).root().await;
+    let change_accounts = async {
+        for number in 0.. {
+            root.run_all(&[
+                &format!("CREATE USER u{number}"),
+                &format!("GRANT SELECT ON app.* TO u{number}"),
+            ])
+            .await;
+        }
+    };
+    let write = async |zone: &str| {
+        let mut sql = cluster.connect(primary).await;
+        sql.run_all(&[&format!("SET time_zone = '{zone}'")]).await;
+        for _ in 0..ROUNDS {
+            sql.run_all(&["BEGIN", FIRST_WRITE, ORDER, "COMMIT"]).await;
+        }
+    };
+    tokio::select! {
+        () = change_accounts => {}
+        _ = async { tokio::join!(write("+09:00"), write("-05:00"), write("SYSTEM")) } => {}
+    }
+    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
+    assert_eq!(cluster.unexpected_log_lines(&[]), [] as [String; 0]);
+    cluster.stop();
+}
+
 async fn assert_refused(sql: &mut SqlClient, statement: &str) {
     let result = sql.run(statement).await;
     assert!(

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use quorate_mysql_wire::{Row, ServerError};
+use quorate_sql::TIME_ZONE_VARIABLE;
 use quorate_types::{Gtid, TimeZones};
 
 use crate::session::admin::{AdminSession, AdminSessionError, comma_list, quote};
@@ -26,6 +27,15 @@ const BOOLEAN_SETTINGS: [&str; 5] = [
 
 /// The SQL condition that selects the applier's threads in `performance_schema.threads`.
 const APPLIER_THREADS: &str = "NAME IN ('thread/sql/replica_sql', 'thread/sql/replica_worker')";
+
+/// Where the time zone of another session is read.
+#[derive(Clone, Copy, Debug)]
+pub enum TimeZoneSource {
+    /// The setting itself. The query waits while an account statement runs or waits for its commit.
+    Session,
+    /// The user variable that the proxy sets. It is missing in other sessions, and a stored program can make it outdated.
+    ProxyCopy,
+}
 
 /// Returns the connection id that `owned`, a value of `gtid_owned`, gives for `gtid`.
 ///
@@ -72,10 +82,11 @@ impl AdminSession {
         Ok(all)
     }
 
-    /// Returns the time zones of the sessions that wait to commit `transactions`, as far as the server reports them.
+    /// Returns the time zones of the sessions that wait to commit `transactions`, as far as `source` has them.
     pub async fn committing_time_zones(
         &mut self,
         transactions: &[Gtid],
+        source: TimeZoneSource,
     ) -> Result<TimeZones, AdminSessionError> {
         let owned = self
             .global_variable("gtid_owned")
@@ -88,11 +99,17 @@ impl AdminSession {
         if owners.is_empty() {
             return Ok(TimeZones::new());
         }
-        // The server materializes all variables of each thread that is queried, so the threads come first.
+        let (table, name) = match source {
+            TimeZoneSource::Session => ("variables_by_thread", "time_zone"),
+            TimeZoneSource::ProxyCopy => ("user_variables_by_thread", TIME_ZONE_VARIABLE),
+        };
+        // The server materializes all variables of each thread that is queried, so the threads come first. A client can
+        // assign the copy too, and an unknown zone would stop the appliers.
         let sql = format!(
             "SELECT PROCESSLIST_ID, VARIABLE_VALUE FROM performance_schema.threads t \
-             STRAIGHT_JOIN performance_schema.variables_by_thread v ON v.THREAD_ID = t.THREAD_ID \
-             WHERE VARIABLE_NAME = 'time_zone' AND PROCESSLIST_ID IN ({})",
+             STRAIGHT_JOIN performance_schema.{table} v ON v.THREAD_ID = t.THREAD_ID \
+             WHERE VARIABLE_NAME = '{name}' AND PROCESSLIST_ID IN ({}) \
+             AND CONVERT_TZ('2026-01-15', '+00:00', CONVERT(VARIABLE_VALUE USING ascii)) IS NOT NULL",
             comma_list(owners.keys().map(u32::to_string))
         );
         let parse_row = |row: &Row| Some((row.text(0)?.parse::<u32>().ok()?, row.text(1)?));

@@ -44,7 +44,7 @@ const BARRIER_STEP_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The interval between checks while the feed waits at an applier barrier.
 const BARRIER_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The node needs ten connections, and reserves half of a small limit.
+/// The node needs twelve connections, and reserves half of a small limit.
 const LOCKOUT_CONNECTIONS: u64 = RESERVED_CONNECTIONS as u64;
 
 /// The task that keeps the global settings of this node's mysqld in sync with those of the cluster.

@@ -13,7 +13,7 @@ use quorate_binlog::{TableDdlStatementInfo, is_standalone_statement};
 use quorate_mysqld::{AdminSession, Host, SharedSettings, affects_expressions, is_session_scoped};
 use quorate_net::Net;
 use quorate_schema_change::AlterRequestHandler;
-use quorate_types::{Gtid, NodeId, Role, TimeZones, error_chain};
+use quorate_types::{Gtid, NodeId, Role, error_chain};
 use quorate_wire::v1::statements_client::StatementsClient;
 use quorate_wire::v1::statements_server::Statements;
 use quorate_wire::v1::{AlterReply, AlterRequest, ExecuteWithReply, ExecuteWithRequest};
@@ -174,45 +174,6 @@ impl<N: Net, H: Host> StatementSettingsSender<N, H> {
             }
         }));
         let _ = task.await;
-    }
-
-    /// Returns the time zones of the sessions that wait to commit `transactions`, as far as the server reports them in time.
-    pub(crate) async fn read_time_zones(self: Arc<Self>, transactions: Vec<Gtid>) -> TimeZones {
-        let runtime = self.runtime.clone();
-        let task = runtime.spawn(async move {
-            let mut state = self.state.lock().await;
-            match self.query_time_zones(&mut state, &transactions).await {
-                // The session may have been killed, or its login may have failed long ago.
-                Err(ReadSettingsError::Server(_)) => {
-                    self.query_time_zones(&mut state, &transactions).await
-                }
-                result => result,
-            }
-        });
-        let result = task.await.unwrap_or(Err(ReadSettingsError::Timeout));
-        result.unwrap_or_else(|error| {
-            let error = error_chain(&error);
-            tracing::info!(error, "failed to read the time zones of committing sessions; their tables will be compared");
-            TimeZones::new()
-        })
-    }
-
-    async fn query_time_zones(
-        &self,
-        state: &mut SenderState,
-        transactions: &[Gtid],
-    ) -> Result<TimeZones, ReadSettingsError> {
-        let mut session = self.take_session(state, false).await?;
-        let result = timeout(
-            READ_SETTINGS_TIMEOUT,
-            session.committing_time_zones(transactions),
-        )
-        .await;
-        let zones = result
-            .map_err(|_| ReadSettingsError::Timeout)?
-            .map_err(ServerAccessError::from)?;
-        state.session = Some(session);
-        Ok(zones)
     }
 
     async fn sync_statement(

@@ -16,7 +16,7 @@ use crate::packets::response::{MAX_PAYLOAD_LENGTH, error_code};
 use crate::sql::SqlToken;
 use crate::sql::binlog_bypass::sql_log_bin_value;
 
-pub(super) const ER_WRONG_VALUE_FOR_VAR: u16 = 1231;
+const ER_WRONG_VALUE_FOR_VAR: u16 = 1231;
 const ER_MUST_CHANGE_PASSWORD: u16 = 1820;
 
 const ADVICE: &str = "Load dumps with `quorate load`, or create them with --set-gtid-purged=OFF";
@@ -91,6 +91,16 @@ pub(super) async fn check(relay: &mut SessionRelay<'_>, command: &[u8]) -> Resul
         Some(_) => reject_unsent(relay, command, |sequence| packet(sequence, &response)).await?,
     }
     Ok(false)
+}
+
+/// Returns whether an SQL condition holds on the session's server, or cannot be evaluated. Like `CHECK_BINLOG`, the test is
+/// a `SET` that fails otherwise.
+pub(super) async fn holds(
+    relay: &mut SessionRelay<'_>,
+    condition: &str,
+) -> Result<bool, Interrupt> {
+    let test = format!("SET SESSION session_track_state_change = IF({condition}, 1, 2)");
+    Ok(error_code(&relay.server.execute(&test).await?) != Some(ER_WRONG_VALUE_FOR_VAR))
 }
 
 pub(super) async fn reject(

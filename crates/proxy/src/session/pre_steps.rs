@@ -9,6 +9,7 @@ use super::error::{Interrupt, LoginFailure, MigrationError};
 use super::relay::SessionRelay;
 use super::route::PreStep;
 use super::server::BackendSession;
+use super::setting_guard::copy_zone_sql;
 use super::state::{
     CHECK_BINLOG, CommitMark, ENABLE_TRACKING, FoundRowsSource, SessionState, SettingsSnapshot,
     UnreadVariables, found_rows_query,
@@ -55,6 +56,10 @@ async fn run_on_server(step: PreStep, relay: &mut SessionRelay<'_>) -> Result<()
                 true => CommitMark::Absent,
                 false => CommitMark::Rejected,
             };
+        }
+        PreStep::CopyZone => {
+            server.set(&copy_zone_sql()).await?;
+            state.setting_use.has_zone_copy = true;
         }
         PreStep::ReadSettings => Box::pin(read_settings(server, state)).await?,
         PreStep::ReadVariables => read_variables(server, state).await?,

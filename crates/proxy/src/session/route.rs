@@ -10,9 +10,10 @@ use std::sync::Arc;
 
 use self::binlog::guard_binlog;
 use super::continuity::Continuity;
+use super::definition_guard;
 use super::error::UnmigratableSessionState;
 use super::pause::SessionPause;
-use super::setting_guard::{SettingRisk, find_risk};
+use super::setting_guard::{SettingRisk, find_risk, needs_zone_copy};
 use super::state::{FoundRowsSource, LostTransactionResponse, SessionState};
 use crate::backend::migration_state::FIRST_PROXY_SESSION_ID;
 use crate::packets::frames::{HEADER_BYTES, payload_length};
@@ -70,6 +71,8 @@ pub(super) enum PreStep {
     EnableTracking,
     /// Set (`true`) or remove (`false`) the commit mark.
     ChangeMark(bool),
+    /// Copy the session's time zone into a user variable.
+    CopyZone,
     /// Read the values that the session's settings have taken from the server.
     ReadSettings,
     /// Read the values of user variables from the server.
@@ -93,6 +96,8 @@ pub(super) enum Delivery {
     OnePhaseCommit,
     /// The command may run as an online schema change.
     SchemaChange,
+    /// The command is refused if MySQL would log another definition than it creates.
+    CheckedDefinition,
     /// The command takes a lock or starts a snapshot, on the server that its process has locked.
     Coordinated,
     /// The command is repeated while its result shows a half-finished cutover.
@@ -208,6 +213,11 @@ pub(super) fn route(command: &mut Command<'_>, state: &mut RouteState<'_, '_>) -
         Some(kill) => Some(Delivery::Kill(kill)),
         None if state.online_alter && info.alters_table && fits_one_packet => {
             Some(Delivery::SchemaChange)
+        }
+        None if !state.is_read_only
+            && definition_guard::requirement(payload, &info, session).is_some() =>
+        {
+            Some(Delivery::CheckedDefinition)
         }
         None if info.shows_table_definition && fits_one_packet => Some(Delivery::TableDefinition),
         None if is_one_phase_commit(payload, &info, state) => Some(Delivery::OnePhaseCommit),
@@ -360,7 +370,12 @@ fn pre_step(
     session: &SessionState,
 ) -> Option<PreStep> {
     let is_stale = session.status.is_stale();
-    if is_stale && delivery == Some(Delivery::SchemaChange) {
+    if is_stale
+        && matches!(
+            delivery,
+            Some(Delivery::SchemaChange | Delivery::CheckedDefinition)
+        )
+    {
         // The proxy's own queries would consume the changes that the server has yet to report.
         return Some(PreStep::RefreshState);
     }
@@ -389,6 +404,8 @@ fn pre_step(
         Some(PreStep::EnableTracking)
     } else if let Some(is_present) = session.mark_change(payload, info) {
         Some(PreStep::ChangeMark(is_present))
+    } else if needs_zone_copy(payload, info, session) {
+        Some(PreStep::CopyZone)
     } else if session.may_read_variables(info) {
         Some(PreStep::ReadVariables)
     } else {

@@ -2,15 +2,14 @@
 //!
 //! A transaction carries one time zone, the one that it has when it commits. The other settings cannot be carried at all.
 
-use quorate_sql::{ExpressionSetting, StatementKind, contains_ignore_case};
+use quorate_sql::{ExpressionSetting, StatementKind, TIME_ZONE_VARIABLE, contains_ignore_case};
 
-use super::binlog_guard::{ER_WRONG_VALUE_FOR_VAR, reject};
+use super::binlog_guard::{holds, reject};
 use super::error::Interrupt;
 use super::relay::SessionRelay;
 use super::state::SessionState;
 use crate::packets::frames::HEADER_BYTES;
 use crate::packets::protocol::COM_STMT_PREPARE;
-use crate::packets::response::error_code;
 use crate::sql::analysis::{SessionStateEffect, StatementInfo};
 use crate::sql::session_setting::ExpressionToken;
 
@@ -46,6 +45,24 @@ pub(super) struct SettingUse {
     /// The settings that may differ from their global values.
     assigned: Vec<ExpressionSetting>,
     writes: Writes,
+    /// Whether the server has the current time zone in [`TIME_ZONE_VARIABLE`].
+    pub(super) has_zone_copy: bool,
+}
+
+/// Returns whether the command needs [`copy_zone_sql`] first. The node reads the copy if it cannot read the zone itself.
+pub(super) fn needs_zone_copy(
+    payload: &[u8],
+    info: &StatementInfo,
+    session: &SessionState,
+) -> bool {
+    !session.setting_use.has_zone_copy
+        && info.uses_rows
+        && !info.is_read_only
+        && mentions(session, payload, ExpressionSetting::TimeZone)
+}
+
+pub(super) fn copy_zone_sql() -> String {
+    format!("SET @{TIME_ZONE_VARIABLE} = @@SESSION.time_zone")
 }
 
 /// Records the command that is being sent.
@@ -69,6 +86,9 @@ pub(super) fn on_command(session: &mut SessionState, info: &StatementInfo) {
     }
     let used = &mut session.setting_use;
     used.writes = writes;
+    used.has_zone_copy &= !info
+        .assigned_settings
+        .contains(&ExpressionSetting::TimeZone);
     for setting in &info.assigned_settings {
         if *setting != ExpressionSetting::TimeZone && !used.assigned.contains(setting) {
             used.assigned.push(*setting);
@@ -160,14 +180,12 @@ pub(super) async fn check(
             zone.map(|zone| format!("@@SESSION.time_zone = {zone}"))
         }
     };
-    if let Some(condition) = harmless {
-        // This fails unless the condition holds, like `CHECK_BINLOG`.
-        let test = format!("SET SESSION session_track_state_change = IF({condition}, 1, 2)");
-        if error_code(&relay.server.execute(&test).await?) != Some(ER_WRONG_VALUE_FOR_VAR) {
-            let assigned = &mut relay.state_mut().setting_use.assigned;
-            assigned.retain(|setting| risk != SettingRisk::OwnValue(*setting));
-            return Ok(true);
-        }
+    if let Some(condition) = harmless
+        && holds(relay, &condition).await?
+    {
+        let assigned = &mut relay.state_mut().setting_use.assigned;
+        assigned.retain(|setting| risk != SettingRisk::OwnValue(*setting));
+        return Ok(true);
     }
     let writes = &mut relay.state_mut().setting_use.writes;
     if risk == SettingRisk::ZoneChange && *writes != Writes::DependentTable {

@@ -34,6 +34,7 @@ use tokio::sync::watch;
 
 use quorate_sql::ClientCharset;
 
+use super::definition_guard;
 use super::setting_guard::{self, SettingUse};
 use crate::login::authenticate::ClientAccount;
 use crate::packets::error_packet::ER_LOCK_DEADLOCK;
@@ -52,6 +53,7 @@ use crate::sql::SqlDialect;
 use crate::sql::analysis::{SessionStateEffect, StatementInfo, StatementKind};
 use crate::sql::autocommit::AutocommitStatement;
 use crate::sql::binlog_bypass::BinlogBypass;
+use crate::sql::inexact_definition::ColumnTraits;
 use crate::sql::kill::KillStatement;
 use crate::sql::pin_reason::SessionPinReason;
 use crate::sql::raw_text;
@@ -107,6 +109,8 @@ pub(super) struct SessionState {
     pub(super) found_rows: FoundRowsSource,
     pub(super) view: StableView,
     pub(super) setting_use: SettingUse,
+    /// What the session's temporary tables may have had.
+    pub(super) temporary_columns: ColumnTraits,
     /// Whether `sql_log_bin` may have been turned off since the server last confirmed that it is on.
     pub(super) may_bypass_binlog: bool,
     /// The session's `lock_wait_timeout`, while the server still has the one that the proxy set for a schema change.
@@ -453,6 +457,7 @@ impl SessionState {
     /// Updates the state after a migration.
     pub(super) fn on_migrated(&mut self) {
         self.login.on_migrated();
+        self.setting_use.has_zone_copy = false;
         self.displaced_lock_timeout_s = None;
         self.view.clear();
         self.status.mark_current();
@@ -722,6 +727,7 @@ impl PacketObserver for SessionState {
                 self.status.set_empty_transaction(None);
             }
             setting_guard::on_command(self, &info);
+            definition_guard::on_command(self, &info);
             self.command.set_info(info);
         }
         self.prepared.on_command(self.command.stored());

@@ -18,8 +18,10 @@ use quorate_types::{Gtid, GtidSet};
 /// Maximum number of transactions, and of tables, for which workarounds are remembered. A forgotten
 /// entry costs one more applier error.
 const ENTRIES_MAX: usize = 1000;
-/// The most events that are added to a transaction that has not failed.
-const PRECAUTIONARY_EVENTS_MAX: usize = 20;
+/// The most events that are added to a transaction that has not failed, after the first failure on a table.
+const PRECAUTIONARY_EVENTS: usize = 20;
+/// The factor by which each further failure raises that limit.
+const PRECAUTION_GROWTH: usize = 4;
 const ER_KEY_NOT_FOUND: u16 = 1032;
 /// Errors that applying the right rows in the wrong order can cause: a missing row, a duplicate key (also through a
 /// cascade), and a foreign key violation.
@@ -54,16 +56,16 @@ pub struct ApplierWorkarounds(Arc<Mutex<EnabledRowEventRewrites>>);
 #[derive(Debug, Default)]
 struct EnabledRowEventRewrites {
     failed_transactions: BTreeMap<Gtid, TableEventRewrites>,
-    /// Tables whose small transactions are all split, so that a repeated statement stops the applier only once. Large
-    /// ones are split only after they fail: without a selective index, every event costs a scan.
-    order_sensitive_tables: BTreeSet<String>,
+    /// Tables whose transactions are split in advance, up to this number of added events. Without a selective index, every
+    /// event costs a scan, so the limit grows only while larger transactions stop the applier.
+    order_sensitive_tables: BTreeMap<String, usize>,
 }
 
 #[derive(Clone, Debug, Default)]
 struct TableEventRewrites {
     delete_first: Vec<String>,
     split: BTreeSet<String>,
-    split_if_small: BTreeSet<String>,
+    split_if_small: BTreeMap<String, usize>,
 }
 
 impl ApplierWorkarounds {
@@ -83,7 +85,10 @@ impl ApplierWorkarounds {
             RowEventWorkaround::DeleteFirst { table } => tables.delete_first.push(table),
             RowEventWorkaround::SingleRowEvents { table } => {
                 tables.split.insert(table.clone());
-                enabled.order_sensitive_tables.insert(table);
+                let limit = enabled.order_sensitive_tables.entry(table).or_default();
+                *limit = limit
+                    .saturating_mul(PRECAUTION_GROWTH)
+                    .max(PRECAUTIONARY_EVENTS);
             }
         }
         Some(workaround)
@@ -159,17 +164,14 @@ impl TableEventRewrites {
             true => None,
             false => reorder_deletes(&decompressed, &self.delete_first),
         };
-        let contains = |tables: &BTreeSet<String>, name: &[u8]| {
-            str::from_utf8(name).is_ok_and(|name| tables.contains(name))
-        };
         let events = reordered.as_ref().unwrap_or(&decompressed);
         let split = match self.split.is_empty() {
-            true => split_few_row_events(
-                events,
-                |name| contains(&self.split_if_small, name),
-                PRECAUTIONARY_EVENTS_MAX,
-            )?,
-            false => split_row_events(events, |name| contains(&self.split, name))?,
+            true => split_few_row_events(events, |name| {
+                self.split_if_small.get(str::from_utf8(name).ok()?).copied()
+            })?,
+            false => split_row_events(events, |name| {
+                str::from_utf8(name).is_ok_and(|name| self.split.contains(name))
+            })?,
         };
         Ok(split.or(reordered))
     }
@@ -215,6 +217,22 @@ mod tests {
         assert_eq!(next(1062, 6, "Update_rows"), split);
         assert_eq!(next(1062, 6, "Update_rows"), None);
         assert_eq!(next(1451, 7, "Delete_rows"), split);
+    }
+
+    #[test]
+    fn each_failure_raises_the_size_that_is_split_in_advance() {
+        let workarounds = ApplierWorkarounds::default();
+        for (sequence, expected) in [(1, 20), (2, 80), (3, 320)] {
+            assert!(
+                workarounds
+                    .enable_next(1062, &message(sequence, "Update_rows"))
+                    .is_some()
+            );
+            assert_eq!(
+                workarounds.0.lock().order_sensitive_tables["app.c"],
+                expected
+            );
+        }
     }
 
     #[test]

@@ -29,10 +29,10 @@ impl CreateTable {
         table: &TableName,
     ) -> Result<Self, AdminSessionError> {
         let action = "read the table's definition";
-        let configure = "SET @quorate_time_zone=@@SESSION.time_zone, SESSION time_zone='+00:00', \
+        let configure = "SET @quorate_saved_zone=@@SESSION.time_zone, SESSION time_zone='+00:00', \
                          SESSION character_set_results=binary";
         let restore =
-            "SET SESSION time_zone=@quorate_time_zone, SESSION character_set_results=utf8mb4";
+            "SET SESSION time_zone=@quorate_saved_zone, SESSION character_set_results=utf8mb4";
         session.execute(action, configure).await?;
         let sql = format!("SHOW CREATE TABLE {}", table.quoted());
         let result = session.run(action, &sql).await;

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::connection_counter::{ConnectionCounter, ConnectionSlot, ConnectionUsage};
 use crate::core::server::variables::ServerVariables;
 
-/// The number of connections reserved for the node. It normally uses ten, and temporarily more for
+/// The number of connections reserved for the node. It normally uses twelve, and temporarily more for
 /// a failover, a clone, a backup or a consistency check.
 pub(crate) const RESERVED_CONNECTIONS: usize = 20;
 /// One in this many reserved connections is available to administrators.

@@ -13,6 +13,7 @@ use crate::packets::protocol::{
     COM_STMT_EXECUTE, COM_STMT_FETCH, COM_STMT_PREPARE, COM_STMT_RESET,
 };
 use crate::sql::analysis::{SessionStateEffect, StatementInfo, StatementKind};
+use crate::sql::inexact_definition::ColumnTraits;
 use crate::sql::pin_reason::SessionPinReason;
 use crate::sql::resources::selects_only_get_lock;
 use crate::sql::session_setting::SessionSetting;
@@ -160,6 +161,8 @@ impl SessionState {
         self.variables = UnreadVariables::default();
         self.insert_id = InsertIdTracker::default();
         self.may_bypass_binlog = false;
+        self.setting_use.has_zone_copy = false;
+        self.temporary_columns = ColumnTraits::default();
         self.view = StableView::default();
     }
 

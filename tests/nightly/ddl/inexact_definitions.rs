@@ -1,0 +1,49 @@
+//! The proxy refuses the DDL that MySQL would log with another meaning, and accepts its neighbours.
+
+use std::time::Duration;
+
+use quorate_tests::{Cluster, ClusterOptions, SqlError, assert_servers_equal};
+
+use crate::BINARY;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+#[tokio::test(flavor = "multi_thread")]
+async fn are_refused_before_they_take_effect() {
+    let cluster = Cluster::start("inexact-definitions", BINARY, ClusterOptions::default()).await;
+    let mut sql = cluster
+        .connect(cluster.wait_for_primary(TIMEOUT).await)
+        .await;
+    for (statement, is_refused) in [
+        ("CREATE TABLE votes (kind ENUM('👍', 'none'))", false),
+        (
+            r"CREATE TABLE paths (e ENUM('ü'), c VARCHAR(9) DEFAULT ('a\\b'))",
+            false,
+        ),
+        ("CREATE TABLE a SELECT * FROM votes", true),
+        ("CREATE TABLE a AS TABLE app.`votes`", true),
+        ("CREATE TABLE a (e SET('👍')) SELECT 1", true),
+        ("CREATE TABLE a SELECT * FROM paths", false),
+        ("CREATE TABLE b LIKE votes", false),
+        ("SET sql_mode = 'NO_BACKSLASH_ESCAPES'", false),
+        ("CREATE TABLE c SELECT * FROM paths", true),
+        ("SET sql_mode = DEFAULT", false),
+        ("CREATE TEMPORARY TABLE scratch (kind ENUM('👍'))", false),
+        ("CREATE TABLE c LIKE scratch", true),
+        ("CREATE VIEW vü AS SELECT 'ü' AS x", false),
+        ("SET NAMES latin1", false),
+        ("CREATE VIEW wü AS SELECT 'ü' AS x", true),
+        ("CREATE VIEW wü AS SELECT 1 AS x", false),
+        ("CREATE PROCEDURE p() DO 'ü'", false),
+        ("SET NAMES gbk", false),
+        ("CREATE PROCEDURE pü() DO 1", true),
+    ] {
+        match sql.run(statement).await {
+            Err(SqlError::Server { code: 1227, .. }) if is_refused => {}
+            Ok(()) if !is_refused => {}
+            result => panic!("{statement}: {result:?}"),
+        }
+    }
+    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
+    cluster.stop();
+}
