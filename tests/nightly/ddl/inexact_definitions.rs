@@ -32,11 +32,11 @@ async fn are_refused_before_they_take_effect() {
         ("CREATE TABLE c LIKE scratch", true),
         ("CREATE VIEW vü AS SELECT 'ü' AS x", false),
         ("SET NAMES latin1", false),
-        ("CREATE VIEW wü AS SELECT 'ü' AS x", true),
-        ("CREATE VIEW wü AS SELECT 1 AS x", false),
+        ("CREATE VIEW `wü` AS SELECT 'ü' AS x", true),
+        ("CREATE VIEW `wü` AS SELECT 1 AS x", false),
         ("CREATE PROCEDURE p() DO 'ü'", false),
         ("SET NAMES gbk", false),
-        ("CREATE PROCEDURE pü() DO 1", true),
+        ("CREATE PROCEDURE `pü`() DO 1", true),
     ] {
         match sql.run(statement).await {
             Err(SqlError::Server { code: 1227, .. }) if is_refused => {}
