@@ -77,7 +77,7 @@ use relay::SessionRelay;
 use relogin::Relogin;
 use route::{Action, CommandStage, Delivery, PendingCommand, PreStep};
 use schema_change::SchemaChanges;
-use setting_guard::SettingRisk;
+use state::setting_use::SettingRisk;
 
 const NO_BINLOG_DUMP: &str = "Quorate: this proxy serves no binlog. Connect to the feed of a node, or to its read-write port";
 const NO_BINLOG_POSITION: &str = "Quorate: a binlog position is valid on one server only, and the primary can change. \

@@ -9,7 +9,7 @@ use super::error::{Interrupt, LoginFailure, MigrationError};
 use super::relay::SessionRelay;
 use super::route::PreStep;
 use super::server::BackendSession;
-use super::setting_guard::copy_zone_sql;
+use super::state::setting_use::copy_zone_sql;
 use super::state::{
     CHECK_BINLOG, CommitMark, ENABLE_TRACKING, FoundRowsSource, SessionState, SettingsSnapshot,
     UnreadVariables, found_rows_query,

@@ -15,7 +15,7 @@ use super::error::{CloseReason, MigrationError, PreparedStatementError};
 use super::pre_steps;
 use super::relay::{FULL_PACKET_BYTES, SessionRelay};
 use super::route::{CommandStage, PendingCommand, PreStep};
-use super::setting_guard;
+use super::state::setting_use;
 use super::state::{FoundRowsSource, SessionState, found_rows_query};
 use crate::backend::BackendPrimaryOrReplica;
 use crate::backend::drain::DrainStage;
@@ -177,7 +177,7 @@ impl<'a> ReadRouter<'a> {
             return self.replicas.current().filter(|_| was_last_command);
         }
         let (state, payload) = (relay.state(), &command[HEADER_BYTES..]);
-        if !state.may_read_from_replica() || setting_guard::may_refuse(payload, state) {
+        if !state.may_read_from_replica() || setting_use::may_refuse(payload, state) {
             return None;
         }
         let lost = relay.server_lost();

@@ -10,10 +10,10 @@ use std::sync::Arc;
 
 use self::binlog::guard_binlog;
 use super::continuity::Continuity;
-use super::definition_guard;
 use super::error::UnmigratableSessionState;
 use super::pause::SessionPause;
-use super::setting_guard::{SettingRisk, find_risk, needs_zone_copy};
+use super::state::definitions;
+use super::state::setting_use::{SettingRisk, find_risk, needs_zone_copy};
 use super::state::{FoundRowsSource, LostTransactionResponse, SessionState};
 use crate::backend::migration_state::FIRST_PROXY_SESSION_ID;
 use crate::packets::frames::{HEADER_BYTES, payload_length};
@@ -215,7 +215,7 @@ pub(super) fn route(command: &mut Command<'_>, state: &mut RouteState<'_, '_>) -
             Some(Delivery::SchemaChange)
         }
         None if !state.is_read_only
-            && definition_guard::requirement(payload, &info, session).is_some() =>
+            && definitions::requirement(payload, &info, session).is_some() =>
         {
             Some(Delivery::CheckedDefinition)
         }

@@ -11,6 +11,7 @@ mod command;
 mod commit_mark;
 mod commits;
 mod connection_id;
+pub(super) mod definitions;
 mod effects;
 mod found_rows;
 mod implicit_snapshot;
@@ -21,6 +22,7 @@ mod lost_transaction;
 mod parameters;
 mod pins;
 mod prepared;
+pub(super) mod setting_use;
 mod settings;
 mod stable_view;
 mod status;
@@ -34,8 +36,6 @@ use tokio::sync::watch;
 
 use quorate_sql::ClientCharset;
 
-use super::definition_guard;
-use super::setting_guard::{self, SettingUse};
 use crate::login::authenticate::ClientAccount;
 use crate::packets::error_packet::ER_LOCK_DEADLOCK;
 use crate::packets::protocol::{
@@ -78,6 +78,7 @@ pub(super) use lost_transaction::{LostTransactionResponse, RefusalScope};
 use pins::SessionPins;
 use prepared::PreparedStatements;
 pub(super) use prepared::{PreparedStatement, statement_id};
+use setting_use::SettingUse;
 use settings::SessionSettings;
 use stable_view::{CommandOutcome, StableView};
 use status::SessionStatus;
@@ -726,8 +727,8 @@ impl PacketObserver for SessionState {
             if info.alters_table {
                 self.status.set_empty_transaction(None);
             }
-            setting_guard::on_command(self, &info);
-            definition_guard::on_command(self, &info);
+            setting_use::on_command(self, &info);
+            definitions::on_command(self, &info);
             self.command.set_info(info);
         }
         self.prepared.on_command(self.command.stored());

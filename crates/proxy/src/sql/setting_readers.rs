@@ -122,8 +122,12 @@ fn table_names(ddl: &[u8]) -> impl Iterator<Item = &[u8]> {
                 before.is_any(&["table", "exists", "rename", "to", "as", "references"])
                     || before == SqlToken::Symbol(b'.')
                     || is_index && before.is_word("on");
-            unquoted_name(name)
-                .filter(|_| precedes_table && !name.is_any(&["if", "select", "to", "as"]))
+            unquoted_name(name).filter(|_| {
+                precedes_table
+                    && !name.is_any(&[
+                        "if", "select", "to", "as", "table", "column", "index", "key",
+                    ])
+            })
         })
 }
 
