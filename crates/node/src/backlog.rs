@@ -8,6 +8,7 @@ mod flow;
 mod queue;
 mod reader;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use quorate_net::Net;
 use quorate_proxy::WriteThrottle;
 use quorate_replication::{CommittedLog, SemiSyncAckDelay};
 use quorate_types::{
-    AcceptedTransaction, ClusterView, GtidSet, LogIndex, LogReadError, NodeView, Role,
+    AcceptedTransaction, ClusterView, GtidSet, LogIndex, LogReadError, NodeId, NodeView, Role,
     TakeoverPurpose, TransactionFragmentCursor,
 };
 use tokio::time::Instant;
@@ -38,6 +39,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The amount by which each queued item lengthens the poll interval, because an estimate visits the
 /// entire queue.
 const POLL_INTERVAL_PER_ITEM: Duration = Duration::from_micros(10);
+/// An unhealthy replica that executes nothing for this long has stopped, and is not merely retrying.
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(2);
 const TABLES_PER_INSPECTION: usize = 16;
 const READ_BYTES: usize = 1 << 20;
 /// The smallest backlog that is reported. Anything less is within the error of polling, and is
@@ -65,6 +68,7 @@ pub(crate) fn start<N: Net, H: Host>(
         context: context.clone(),
         backlog: Mutex::default(),
         flow: Mutex::new(flow),
+        progress: Mutex::default(),
     });
     checks.spawn(BacklogInspection(tracker.clone()));
     checks.tasks.spawn(async move {
@@ -76,6 +80,7 @@ struct BacklogTracker {
     context: Arc<NodeContext>,
     backlog: Mutex<ApplyBacklog>,
     flow: Mutex<FlowController>,
+    progress: Mutex<ReplicaProgress>,
 }
 
 /// The server whose backlog is tracked.
@@ -96,7 +101,8 @@ impl BacklogTracker {
     fn tracked_server(&self) -> Option<ServerApplyStatus> {
         let view = self.context.cluster_view();
         let role = view.nodes.get(&self.context.node())?.role;
-        if let Some(successor) = successor(&view).filter(|_| role == Role::Primary) {
+        let successor = self.progress.lock().successor(&view, Instant::now());
+        if let Some(successor) = successor.filter(|_| role == Role::Primary) {
             return Some(ServerApplyStatus {
                 executed: successor.executed.clone(),
                 is_applying: true,
@@ -278,6 +284,31 @@ fn successor(view: &ClusterView) -> Option<&NodeView> {
     // Unlike the reported lag, this never ranks an older report above a newer one.
     let backlog = |node: &NodeView| u64::MAX - node.executed.count();
     Some(view.best_successor(TakeoverPurpose::Prediction, backlog)?.1)
+}
+
+/// The number of transactions that each server has executed, and when that last grew.
+#[derive(Default)]
+struct ReplicaProgress(BTreeMap<NodeId, (u64, Option<Instant>)>);
+
+impl ReplicaProgress {
+    /// Returns the [`successor`], or else a replica that is unhealthy but still advances, as it does while its applier fails
+    /// and retries. Slowing the writers would not help one that has stopped.
+    fn successor<'v>(&mut self, view: &'v ClusterView, now: Instant) -> Option<&'v NodeView> {
+        let advancing = view.nodes.iter().filter(|(id, node)| {
+            let executed = node.executed.count();
+            let (known, advanced_at) = self.0.entry(**id).or_insert((executed, None));
+            if std::mem::replace(known, executed) < executed {
+                *advanced_at = Some(now);
+            }
+            let may_take_over = node.role == Role::Replica
+                && !(node.learner || node.is_stopping || node.is_marked());
+            may_take_over && advanced_at.is_some_and(|at| now < at + RETRY_PAUSE_MAX)
+        });
+        let retrying = advancing
+            .map(|(_, node)| node)
+            .max_by_key(|node| node.executed.count());
+        successor(view).or(retrying)
+    }
 }
 
 #[cfg(test)]

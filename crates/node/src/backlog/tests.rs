@@ -198,3 +198,24 @@ fn successor_is_the_most_advanced_healthy_voter_of_the_oldest_series() {
     ];
     assert_eq!(executed_by_successor(unusable), None);
 }
+
+#[test]
+fn unhealthy_replica_is_the_successor_while_it_advances() {
+    let (mut progress, start) = (ReplicaProgress::default(), Instant::now());
+    for (seconds, executed, expected) in [
+        (0.0, 5, false),
+        (1.0, 6, true),
+        (2.5, 6, true),
+        (3.5, 6, false),
+    ] {
+        let view = cluster([NodeView {
+            executed: up_to(executed),
+            ..node(Role::Replica, false)
+        }]);
+        assert_eq!(
+            progress.successor(&view, after(start, seconds)).is_some(),
+            expected,
+            "after {seconds} s"
+        );
+    }
+}

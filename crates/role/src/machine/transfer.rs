@@ -33,7 +33,7 @@ pub(crate) enum LeadershipTransferDecision {
     /// The leader's server is serving or will be soon, or its epoch must first be ended in this
     /// term.
     Keep,
-    /// The promotion has stalled, but the server can still catch up. Only a candidate with no lag
+    /// The promotion has stalled or is far behind, but the server can still catch up. Only a candidate with no lag
     /// is preferred, and one with a data mismatch only if this node remains unable to commit.
     Lagging,
     /// Another healthy server can serve sooner, or should be the primary for another reason.
@@ -128,7 +128,8 @@ impl ReplicationRoleStateMachine {
                 LeadershipTransferDecision::Keep
             }
             MysqldLifecycleState::Promoting { advanced_at, .. }
-                if now < *advanced_at + self.timing.promotion_stall =>
+                if now < *advanced_at + self.timing.promotion_stall
+                    && !(self.lags_behind_peer && self.has_better_peer(now)) =>
             {
                 LeadershipTransferDecision::Keep
             }

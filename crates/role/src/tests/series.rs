@@ -97,6 +97,27 @@ fn new_leader_with_a_long_backlog_yields_to_an_equally_suitable_peer() {
 }
 
 #[test]
+fn advancing_promotion_yields_to_a_peer_that_is_ready() {
+    for (lags_behind, peer_lag, yields) in [(false, 0, false), (true, 1, false), (true, 0, true)] {
+        let mut node = TestNode::replica();
+        node.step(RoleInput::Series(SERIES));
+        node.step(RoleInput::Peers(vec![candidate(OTHER, peer_lag)]));
+        node.lead(3);
+        node.apply(leader(3, ME), None);
+        node.apply(leader(3, ME), Some(ME));
+        let transfer = RoleEffect::Transfer {
+            leader: leader(3, ME),
+            to: OTHER,
+        };
+        assert_eq!(
+            node.step(RoleInput::LagsBehindPeer(lags_behind))
+                .contains(&transfer),
+            yields
+        );
+    }
+}
+
+#[test]
 fn only_a_blocked_promotion_is_abandoned_for_a_replica_that_differs() {
     let timing = FailoverTimeouts::default();
     for (has_mismatch, cannot_commit, waited, yields) in [

@@ -154,7 +154,7 @@ fn lags_behind(own: &NodeView, candidates: &[FailoverCandidate], view: &ClusterV
     let nearest =
         FailoverCandidate::best(candidates).and_then(|nearest| view.nodes.get(&nearest.node));
     nearest.is_some_and(|peer| {
-        // Older versions report no apply time for rows, so the peer must also be ahead in the log.
+        // An estimate can be wrong, so the peer must also be ahead in the log.
         peer.executed.count() > own.executed.count()
             && peer.busy_ms.saturating_add(TRANSFER_GAIN_MS) < own.busy_ms
     })
