@@ -4,7 +4,10 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate_tests::{Archiver, Cluster, ClusterOptions, MysqldProcess, mysql, wait_until_archived};
+use quorate_tests::{
+    Archiver, Cluster, ClusterOptions, MysqldProcess, client_port_tls_config, mysql,
+    wait_until_archived,
+};
 use tokio::time::Instant;
 
 use crate::case::Case;
@@ -34,6 +37,7 @@ struct RunningCluster {
     port: u16,
     /// A session on each replica. A clone would close it.
     replicas: Vec<(PathBuf, Session)>,
+    _certs: tempfile::TempDir,
 }
 
 /// A case that has left equal replicas, and whose restore has not been compared yet.
@@ -180,7 +184,10 @@ impl ReplicateTestbed {
 
 impl RunningCluster {
     async fn start(name: &str, binary: &str) -> anyhow::Result<Self> {
+        let certs = tempfile::tempdir()?;
         let options = ClusterOptions {
+            config: client_port_tls_config(&certs.path().join("ports"), binary)
+                + "alter_table = \"online_or_plain\"\n",
             relays: false,
             mysqld_extra: vec!["--loose-restrict-fk-on-non-standard-key=OFF".to_owned()],
             ..ClusterOptions::default()
@@ -200,6 +207,7 @@ impl RunningCluster {
             port: node.ports.read_write,
             replicas,
             cluster,
+            _certs: certs,
         })
     }
 

@@ -203,22 +203,10 @@ pub(crate) fn may_write_rows(query: &QueryEvent<'_>) -> bool {
 }
 
 fn alter_generates_values(tokens: SqlTokenizer<'_>) -> bool {
-    let mut tokens = tokens.peekable();
-    while let Some(token) = tokens.next() {
-        let next = tokens.peek().copied();
-        let found = if token.is_word("AUTO_INCREMENT") {
-            // Followed by `=` or a number, this is the table option that sets the next value.
-            !matches!(next, Some(SqlToken::Symbol(b'=') | SqlToken::Number(_)))
-        } else if token.is_any(&["DEFAULT", "AS"]) {
-            next == Some(SqlToken::Symbol(b'('))
-        } else {
-            token.is_word("SERIAL")
-        };
-        if found {
-            return true;
-        }
-    }
-    false
+    let starts_expression = |(token, next): (SqlToken<'_>, _)| {
+        token.is_any(&["DEFAULT", "AS"]) && next == SqlToken::Symbol(b'(')
+    };
+    quorate_sql::defines_auto_increment(tokens.clone()) || tokens.pairs().any(starts_expression)
 }
 
 /// Returns whether the keyword `ENGINE` is followed by the name of a storage engine other than

@@ -27,6 +27,7 @@ mod table_lock;
 mod table_swap;
 mod throttle;
 mod worker;
+mod write_blocker;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -21,6 +21,7 @@ mod index_builds;
 mod key;
 mod key_range;
 mod lossy;
+mod numbering;
 mod plan;
 mod refusal;
 mod row_error;

@@ -11,6 +11,7 @@
 //!   strings, names, numbers and comments end where they do in the server's lexer
 //!   (`sql/sql_lex.cc`). Nothing is validated: text that a server rejects yields tokens too.
 
+mod auto_increment;
 mod dialect;
 mod expression_setting;
 mod kind;
@@ -21,6 +22,7 @@ mod quoting;
 mod system_schemas;
 mod token;
 
+pub use auto_increment::defines_auto_increment;
 pub use dialect::{ClientCharset, ServerVersion, SqlDialect};
 pub use expression_setting::{ExpressionSetting, TIME_ZONE_VARIABLE};
 pub use kind::{DdlTarget, StatementKind};

@@ -1,7 +1,7 @@
 //! Tests `ALTER TABLE … ADD id INT AUTO_INCREMENT`, which numbers the rows of a keyless table in
 //! each server's own storage order.
 //!
-//! Replicas that end up with different IDs are detected and cloned one at a time, before any of
+//! On mysqld's socket, nothing prevents that. Replicas that end up with different IDs are detected and cloned one at a time, before any of
 //! them can be promoted. This must also work if the table is renamed, or if the statement spells
 //! its name in another character set.
 
@@ -98,9 +98,9 @@ async fn replicas_with_other_values_are_cloned() {
 /// checks that all servers end up with the IDs that the client saw.
 async fn check_ids_match(cluster: &Cluster, case: &AlterCase) {
     let primary = cluster.wait_for_primary(TIMEOUT).await;
-    let port = cluster.node(primary).ports.read_write;
-    let mut first = SqlClient::connect(port).await.expect("connect");
-    let mut second = SqlClient::connect(port).await.expect("connect");
+    let mut first = cluster.node(primary).root().await;
+    first.run_all(&["USE app"]).await;
+    let mut second = cluster.connect(primary).await;
     let AlterCase {
         table, name_after, ..
     } = case;

@@ -4,6 +4,7 @@
 mod exchange;
 mod finishing;
 mod late_refusal;
+mod numbering;
 mod optimize;
 mod standalone;
 mod statements;

@@ -25,7 +25,7 @@ const STORED_OBJECTS_SQL: &str = "SELECT ROUTINE_NAME, ROUTINE_DEFINITION, ROUTI
 
 /// A regular expression for SQL that changes session state without being reported by MySQL's
 /// session state trackers, or that hides the session's commits from the proxy's search of the log.
-const UNTRACKED_EFFECTS_REGEX: &str = "get_lock|create[[:space:]]+temporary|flush[[:space:]]|lock[[:space:]]+instance|\
+const UNTRACKED_EFFECTS_REGEX: &str = "get_lock|(create|drop)[[:space:]]+temporary|flush[[:space:]]|lock[[:space:]]+instance|\
                       handler[[:space:]]+[^[:space:]]+[[:space:]]+open|set[[:space:]]+(role|resource|names|char)|\
                       collation_connection|rand_seed|last_insert_id[[:space:]]*[(][[:space:]]*[^)[:space:]]|\
                       pseudo_(thread_id|replica_mode|slave_mode)|original_commit_timestamp|session_track|\

@@ -3,7 +3,8 @@
 use super::binlog_guard::{holds, reject};
 use super::error::Interrupt;
 use super::relay::SessionRelay;
-use super::state::definitions::requirement;
+use super::state::definitions::{NUMBERING_CAUSE, numbering_condition, requirement};
+use crate::packets::error_packet;
 use crate::packets::frames::HEADER_BYTES;
 
 /// Asks the server whether `command` would be logged exactly. If not, responds with an error and returns `false`.
@@ -11,11 +12,31 @@ pub(super) async fn check(relay: &mut SessionRelay<'_>, command: &[u8]) -> Resul
     let (payload, session) = (&command[HEADER_BYTES..], relay.state());
     match requirement(payload, &session.analyze(payload), session) {
         Some((condition, cause)) if !holds(relay, &condition).await? => {
-            let text = format!(
-                "Quorate: this statement is refused, because the replicas would differ. {cause}"
-            );
-            reject(relay, command, &text).await.map(|()| false)
+            reject(relay, command, &message(cause))
+                .await
+                .map(|()| false)
         }
         _ => Ok(true),
     }
+}
+
+/// Returns the payload of an error if `statement` must not run as a plain `ALTER TABLE`. `reason` is why it is not a copy.
+pub(super) async fn check_plain_alter(
+    relay: &mut SessionRelay<'_>,
+    statement: &[u8],
+    reason: &str,
+) -> Result<Option<Vec<u8>>, Interrupt> {
+    Ok(match numbering_condition(statement, relay.state()) {
+        Some(condition) if !holds(relay, &condition).await? => {
+            let text = message(&format!(
+                "{NUMBERING_CAUSE}. It did not run as a copy, because {reason}"
+            ));
+            Some(error_packet::missing_privilege(1, &text).split_off(HEADER_BYTES))
+        }
+        _ => None,
+    })
+}
+
+fn message(cause: &str) -> String {
+    format!("Quorate: this statement is refused, because the replicas would differ. {cause}")
 }

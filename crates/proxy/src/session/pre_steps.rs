@@ -10,6 +10,7 @@ use super::relay::SessionRelay;
 use super::route::PreStep;
 use super::server::BackendSession;
 use super::state::setting_use::copy_zone_sql;
+use super::state::statement_savepoint::{SET_SAVEPOINT, StatementSavepoint, UNDO_STATEMENT};
 use super::state::{
     CHECK_BINLOG, CommitMark, ENABLE_TRACKING, FoundRowsSource, SessionState, SettingsSnapshot,
     UnreadVariables, found_rows_query,
@@ -56,6 +57,17 @@ async fn run_on_server(step: PreStep, relay: &mut SessionRelay<'_>) -> Result<()
                 true => CommitMark::Absent,
                 false => CommitMark::Rejected,
             };
+        }
+        PreStep::SetSavepoint => {
+            state.savepoint = match server.set(SET_SAVEPOINT).await? {
+                true => StatementSavepoint::BeforeNextCommand,
+                false => StatementSavepoint::Rejected,
+            };
+        }
+        PreStep::UndoStatement => {
+            // This fails if the error has rolled back the whole transaction.
+            server.set(UNDO_STATEMENT).await?;
+            state.savepoint = StatementSavepoint::Absent;
         }
         PreStep::CopyZone => {
             server.set(&copy_zone_sql()).await?;

@@ -14,6 +14,7 @@ use super::error::UnmigratableSessionState;
 use super::pause::SessionPause;
 use super::state::definitions;
 use super::state::setting_use::{SettingRisk, find_risk, needs_zone_copy};
+use super::state::statement_savepoint::{may_need_savepoint_step, needs_savepoint, needs_undo};
 use super::state::{FoundRowsSource, LostTransactionResponse, SessionState};
 use crate::backend::migration_state::FIRST_PROXY_SESSION_ID;
 use crate::packets::frames::{HEADER_BYTES, payload_length};
@@ -71,6 +72,10 @@ pub(super) enum PreStep {
     EnableTracking,
     /// Set (`true`) or remove (`false`) the commit mark.
     ChangeMark(bool),
+    /// Set a savepoint before a statement whose failure MySQL may not remove from the binlog.
+    SetSavepoint,
+    /// Roll back to that savepoint.
+    UndoStatement,
     /// Copy the session's time zone into a user variable.
     CopyZone,
     /// Read the values that the session's settings have taken from the server.
@@ -280,6 +285,7 @@ fn may_need_action(command: &Command<'_>, state: &mut RouteState<'_, '_>) -> boo
         // Any part of the SQL text can be a reason to refuse the command.
         || matches!(payload, [COM_QUERY | COM_STMT_PREPARE, ..])
         || session.may_bypass_binlog
+        || may_need_savepoint_step(session)
         || session.displaced_lock_timeout_s.is_some()
         || command.length <= SHORT_COMMAND_BYTES
         || delivery_by_code(payload, state).is_some()
@@ -383,6 +389,13 @@ fn pre_step(
         // The translation depends on whether a transaction is open.
         return Some(PreStep::RefreshState);
     }
+    if needs_undo(payload, info, session) {
+        return Some(if is_stale {
+            PreStep::RefreshState
+        } else {
+            PreStep::UndoStatement
+        });
+    }
     if session.inherited.may_read_unnoticed() {
         return Some(PreStep::ReadSettings);
     }
@@ -408,9 +421,10 @@ fn pre_step(
         Some(PreStep::CopyZone)
     } else if session.may_read_variables(info) {
         Some(PreStep::ReadVariables)
+    } else if session.is_insert_id_missing(payload, info) {
+        Some(PreStep::RestoreInsertId)
     } else {
-        let is_missing = session.is_insert_id_missing(payload, info);
-        is_missing.then_some(PreStep::RestoreInsertId)
+        needs_savepoint(payload, info, session).then_some(PreStep::SetSavepoint)
     };
     // A state change from before the last error would be reported with the next response, where it
     // could not be distinguished from that statement's own changes.

@@ -17,6 +17,7 @@ mod session_copy;
 use quorate_sql::{quote_name, split_statements};
 use quorate_types::SchemaChangeSpec;
 
+use super::definition_guard::check_plain_alter;
 use super::error::{CloseReason, Interrupt, MigrationError};
 use super::pre_steps::restore_lock_timeout;
 use super::relay::SessionRelay;
@@ -130,7 +131,11 @@ impl<'a> SchemaChanges<'a> {
             }
             [_, ..] if is_query => match may_split(relay, &parts).await? {
                 true => return self.execute_each(relay, &parts).await,
-                false => AlterOutcome::PassThrough,
+                false => {
+                    let refusal =
+                        check_plain_alter(relay, &text, "the command has other statements").await?;
+                    refusal.map_or(AlterOutcome::PassThrough, AlterOutcome::Response)
+                }
             },
             _ => AlterOutcome::PassThrough,
         };
@@ -209,6 +214,20 @@ impl<'a> SchemaChanges<'a> {
 
     /// Handles the statement `text`, which the packet `command` would execute on the current server.
     async fn alter_one(
+        &mut self,
+        relay: &mut SessionRelay<'_>,
+        text: &[u8],
+        command: &[u8],
+    ) -> Result<AlterOutcome, Interrupt> {
+        let outcome = self.alter_unless_plain(relay, text, command).await?;
+        let AlterOutcome::Plain(reason) = &outcome else {
+            return Ok(outcome);
+        };
+        let refusal = check_plain_alter(relay, text, reason).await?;
+        Ok(refusal.map_or(outcome, AlterOutcome::Response))
+    }
+
+    async fn alter_unless_plain(
         &mut self,
         relay: &mut SessionRelay<'_>,
         text: &[u8],

@@ -25,6 +25,7 @@ mod prepared;
 pub(super) mod setting_use;
 mod settings;
 mod stable_view;
+pub(super) mod statement_savepoint;
 mod status;
 mod transaction;
 mod variables;
@@ -81,6 +82,7 @@ pub(super) use prepared::{PreparedStatement, statement_id};
 use setting_use::SettingUse;
 use settings::SessionSettings;
 use stable_view::{CommandOutcome, StableView};
+use statement_savepoint::StatementSavepoint;
 use status::SessionStatus;
 pub(super) use variables::UnreadVariables;
 use variables::has_user_variable;
@@ -110,7 +112,8 @@ pub(super) struct SessionState {
     pub(super) found_rows: FoundRowsSource,
     pub(super) view: StableView,
     pub(super) setting_use: SettingUse,
-    /// What the session's temporary tables may have had.
+    pub(super) savepoint: StatementSavepoint,
+    /// The traits of the columns of all temporary tables that the session has created.
     pub(super) temporary_columns: ColumnTraits,
     /// Whether `sql_log_bin` may have been turned off since the server last confirmed that it is on.
     pub(super) may_bypass_binlog: bool,
@@ -652,6 +655,7 @@ impl SessionState {
         if self.was_not_executed(head) {
             return;
         }
+        self.savepoint.on_error();
         // A failed statement may still have generated ids or committed.
         let (info, statement) = (self.command.info(), self.last_statement());
         self.insert_id.on_error(info, statement);
@@ -727,6 +731,7 @@ impl PacketObserver for SessionState {
             if info.alters_table {
                 self.status.set_empty_transaction(None);
             }
+            self.savepoint.on_command();
             setting_use::on_command(self, &info);
             definitions::on_command(self, &info);
             self.command.set_info(info);

@@ -43,10 +43,14 @@ pub(crate) enum ClusterHazard {
     /// Harmless on the primary, so only the read-only port refuses it.
     ChangesReplica,
     ChangesRequiredSetting,
+    /// InnoDB demands ascending values in an `FTS_DOC_ID` column, but replicas insert in the order of the commits.
+    DefinesDocumentId,
     /// MySQL does not write the statement to the binlog.
     DefinesServer,
     /// The binlog has neither the files nor their rows.
     ImportsFiles,
+    /// `REPAIR PARTITION NO_WRITE_TO_BINLOG` moves rows on one server only.
+    MovesRowsUnlogged,
     /// MySQL stores an empty account on the primary, but writes the real one to the binlog.
     ProxiesCurrentUser,
     RemovesNodeAccount,
@@ -65,7 +69,7 @@ impl ClusterHazard {
         if !matches!(
             kind,
             Alter(DdlTarget::Other | DdlTarget::Table)
-                | Create(DdlTarget::Other)
+                | Create(DdlTarget::Other | DdlTarget::Table)
                 | Drop(DdlTarget::Other)
                 | Grant
                 | Other
@@ -91,6 +95,12 @@ impl ClusterHazard {
                 Self::ChangesRequiredSetting
             }
             b"create" | b"alter" | b"drop" if is(0, &["server"]) => Self::DefinesServer,
+            b"create" | b"alter"
+                if is(0, &["table"]) && rest.windows(2).any(defines_document_id) =>
+            {
+                Self::DefinesDocumentId
+            }
+            b"alter" if rest.windows(3).any(is_unlogged_repair) => Self::MovesRowsUnlogged,
             b"import" => Self::ImportsFiles,
             b"alter" if is(0, &["table"]) && ends_with_file_clause(rest) => Self::ImportsFiles,
             b"install" if is(1, &["group_replication"]) => Self::ChangesRequiredSetting,
@@ -163,6 +173,12 @@ impl ClusterHazard {
                 "it would change settings or plugins on which replication, crash recovery or TLS depend. \
                  Leave it out"
             }
+            Self::DefinesDocumentId => {
+                "replicas cannot apply the values of an FTS_DOC_ID column that commit out of order. Give the column another name"
+            }
+            Self::MovesRowsUnlogged => {
+                "the replicas would keep the rows in other partitions. Leave out NO_WRITE_TO_BINLOG or LOCAL"
+            }
             Self::DefinesServer => {
                 "MySQL does not replicate it, so its effect would be lost at the next change of the primary"
             }
@@ -185,6 +201,16 @@ impl ClusterHazard {
             }
         }
     }
+}
+
+fn defines_document_id(pair: &[SqlToken<'_>]) -> bool {
+    pair[1].is_any(&["bigint", "serial", "int8"]) && spells(&pair[0], &["fts_doc_id"])
+}
+
+fn is_unlogged_repair(words: &[SqlToken<'_>]) -> bool {
+    words[0].is_word("repair")
+        && words[1].is_word("partition")
+        && words[2].is_any(&["local", "no_write_to_binlog"])
 }
 
 /// Returns whether an `ALTER TABLE` discards or imports the tablespace of the table or of some partitions.
@@ -226,6 +252,20 @@ mod tests {
             ("RESET REPLICA, BINARY LOGS AND GTIDS", Some(ResetsGtids)),
             ("RESET REPLICA FOR CHANNEL 'master'", None),
             ("SHUTDOWN;", Some(StopsServer)),
+            (
+                "CREATE TABLE t (`FTS_DOC_ID` BIGINT UNSIGNED NOT NULL)",
+                Some(DefinesDocumentId),
+            ),
+            (
+                "ALTER TABLE t ADD FTS_DOC_ID SERIAL",
+                Some(DefinesDocumentId),
+            ),
+            ("ALTER TABLE t CHANGE FTS_DOC_ID id BIGINT", None),
+            (
+                "ALTER TABLE t REPAIR PARTITION LOCAL ALL",
+                Some(MovesRowsUnlogged),
+            ),
+            ("ALTER TABLE t REPAIR PARTITION ALL", None),
             ("CREATE PROCEDURE p() BEGIN DO 0; SHUTDOWN; END", None),
             (
                 "CREATE PROCEDURE p() BEGIN DO 0; END; SHUTDOWN",

@@ -19,6 +19,8 @@ pub(crate) enum InexactDefinition {
     CreateSelect(ColumnTraits, Vec<Vec<u8>>),
     /// `CREATE TABLE … LIKE`, which the server prints if the original is temporary.
     CreateLike,
+    /// A routine with a backslash in its `COMMENT`.
+    RoutineComment,
 }
 
 /// The parts of column definitions that the server prints inexactly.
@@ -64,6 +66,9 @@ impl InexactDefinition {
         match kind {
             Create(DdlTarget::Table) => {
                 statements(text, dialect).find_map(|one| Self::of_table(one, dialect))
+            }
+            Create(DdlTarget::Other) if has_backslash_in_routine_comment(text, dialect) => {
+                Some(Self::RoutineComment)
             }
             Create(DdlTarget::Other) | Alter(DdlTarget::Other) | Grant if !text.is_ascii() => {
                 Self::of_name(text, dialect)
@@ -114,6 +119,31 @@ impl InexactDefinition {
     }
 }
 
+fn has_backslash_in_routine_comment(text: &[u8], dialect: SqlDialect) -> bool {
+    const OBJECTS: [&str; 8] = [
+        "procedure",
+        "function",
+        "temporary",
+        "index",
+        "trigger",
+        "event",
+        "user",
+        "view",
+    ];
+    let mut tokens = SqlTokenizer::with_dialect(text, dialect);
+    let is_routine = tokens
+        .find(|token| token.is_any(&OBJECTS))
+        .is_some_and(|object| object.is_any(&OBJECTS[..2]));
+    let mut header = tokens
+        .pairs()
+        .take_while(|(token, _)| !token.is_word("begin"));
+    is_routine
+        && header.any(|(keyword, next)| {
+            keyword.is_word("comment")
+                && matches!(next, SqlToken::Quoted(text) if text.contains(&b'\\'))
+        })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -138,6 +168,11 @@ mod tests {
             ("CREATE DEFINER = a@b PROCEDURE pü() DO 1", name(false)),
             ("GRANT SELECT ON größe TO app", name(false)),
             ("CREATE VIEW v AS SELECT 'ü'", None),
+            (
+                r"CREATE PROCEDURE p() COMMENT 'a\b' DO 1",
+                Some(InexactDefinition::RoutineComment),
+            ),
+            (r"CREATE PROCEDURE p() COMMENT 'a' DO 'a\b'", None),
             (
                 "CREATE TRIGGER tü BEFORE INSERT ON user FOR EACH ROW DO 1",
                 None,

@@ -28,7 +28,7 @@ use super::state::{
 };
 use super::worker::{LatestSchemaChangeStatus, SchemaChangeWorker};
 use crate::host::SchemaChangeHost;
-use crate::sql::{AlterDryRun, CLIENT_SETTINGS, TableSizeEstimate};
+use crate::sql::{AlterDryRun, CLIENT_SETTINGS, ShadowTableCopy, TableSizeEstimate};
 
 /// How long a request waits for a state change before it is answered. The proxy repeats the request
 /// immediately, and checks between requests whether its client has cancelled.
@@ -207,17 +207,18 @@ impl SchemaChangeWorker {
         };
         let last = self.wait_for_latest(|last| !must_wait_for(last)).await?;
         let is_idle = last.as_ref().is_none_or(|last| last.ended.is_some());
+        let numbers_rows = ShadowTableCopy::is_needed_for_numbers(&mut session, alteration).await?;
         Ok(match last {
             Some(last) if must_wait_for(&last) => simple_reply(WireAnswer::Later),
             Some(last) if last.is_running_for(alteration) => simple_reply(WireAnswer::NextStep),
-            _ if existing.is_small() => plain("the table is small"),
+            _ if existing.is_small() && !numbers_rows => plain("the table is small"),
             _ if AlterDryRun::has_algorithm_clause(alteration) => {
                 plain("the statement specifies ALGORITHM or LOCK")
             }
             _ if !AlterDryRun::is_supported(alteration) => {
                 plain("the statement has a clause that requires a plain ALTER TABLE")
             }
-            _ if step == Step::Try => {
+            _ if step == Step::Try && !numbers_rows => {
                 self.hide_from_feed(&mut session).await?;
                 match AlterDryRun::in_place_work(&mut session, alteration).await? {
                     Some(work) if work.is_metadata_only() => plain("only metadata changes"),

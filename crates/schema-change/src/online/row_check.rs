@@ -72,6 +72,11 @@ impl RowCheck {
         self.started_at = Some(index);
     }
 
+    /// Lets the cutover proceed without a check, for tables that share no key by which rows could be compared.
+    pub(super) fn skip(&mut self) {
+        (self.has_compared_all, self.has_counted) = (true, true);
+    }
+
     pub(super) fn has_started(&self) -> bool {
         self.started_at.is_some()
     }

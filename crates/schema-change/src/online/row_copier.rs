@@ -137,6 +137,11 @@ impl RecopyRows for RowCopier {
             ShadowTableCopyProgress::To(key) => Some(key.clone()),
             ShadowTableCopyProgress::All => None,
         };
+        if self.copy.numbers_rows() {
+            return Err(SchemaChangeError::RestartCopy(
+                "the table was written after its rows were numbered".to_owned(),
+            ));
+        }
         let mut keys = changed.key_texts(&mut self.session, &self.copy).await?;
         self.check.on_recopy(&keys);
         // One parent row can have any number of children. Only the last transaction advances the checkpoint.

@@ -29,8 +29,8 @@ pub(super) struct AlterClauses {
     pub(super) renamed: BTreeMap<String, String>,
     pub(super) added: BTreeSet<String>,
     pub(super) dropped: BTreeSet<String>,
-    /// Whether the statement sets the table's `AUTO_INCREMENT` counter.
-    pub(super) sets_auto_increment: bool,
+    /// The value that the statement gives the table's `AUTO_INCREMENT` counter.
+    pub(super) auto_increment: Option<u64>,
     /// Whether the statement must run in the client's own session, because it depends on that
     /// session's default schema or needs a privilege that the server checks only during execution.
     pub(super) needs_client_session: bool,
@@ -116,12 +116,17 @@ impl AlterClauses {
                     .all(|(token, word)| token.is_word(word))
             })
         };
-        let is_auto_increment_option = |pair: &[SqlToken<'_>]| {
-            pair[0].is_word("AUTO_INCREMENT")
-                && matches!(pair[1], SqlToken::Symbol(b'=') | SqlToken::Number(_))
+        let counter_at = |at: usize| match tokens[at..] {
+            [option, SqlToken::Symbol(b'='), SqlToken::Number(digits), ..]
+            | [option, SqlToken::Number(digits), ..]
+                if option.is_word("AUTO_INCREMENT") =>
+            {
+                str::from_utf8(digits).ok()?.parse().ok()
+            }
+            _ => None,
         };
         let mut clauses = Self {
-            sets_auto_increment: tokens.windows(2).any(is_auto_increment_option),
+            auto_increment: (0..tokens.len()).rev().find_map(counter_at),
             needs_client_session: has(&["ENCRYPTION"])
                 || has(&["TABLESPACE"])
                 || has(&["CHARSET", "DEFAULT"])

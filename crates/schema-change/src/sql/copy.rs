@@ -19,7 +19,7 @@ use super::lossy::{refuse_invalid_date_hazards, refuse_invalid_key_dates, refuse
 use super::plan::ShadowTableCopyPlan;
 use super::shadow_table::{ExpectedDefinitions, create_shadow_table};
 use super::work_schemas::AlterTempSchemaSql;
-use super::{AlterError, SHADOW_SCHEMA, session_settings};
+use super::{AlterError, OnlineAlterRejectionReason, SHADOW_SCHEMA, refuse, session_settings};
 
 pub(super) const COPY_ACTION: &str = "copy rows into the shadow table";
 
@@ -128,7 +128,8 @@ impl ShadowTableCopy {
         }
         let plan = ShadowTableCopyPlan::new(&table, &old, &new, &clauses, started_s, uses_copy)?;
         refuse_time_zone_dependent_checks(&plan.key, &new, &new_definition)?;
-        let original_rows = KeyedTable::new(&table, &old, &plan.old_index, &plan.key, |key| {
+        let source = plan.source(&table);
+        let original_rows = KeyedTable::new(&source, &old, &plan.old_index, &plan.key, |key| {
             key.old.clone()
         });
         let shadow_rows = KeyedTable::new(&shadow, &new, &plan.new_index, &plan.key, |key| {
@@ -159,6 +160,9 @@ impl ShadowTableCopy {
         let foreign_keys = &expected.foreign_keys;
         let related = ForeignKeyCutover::find(session, &definitions, foreign_keys).await?;
         let watched = WatchedParents::find(session, &definitions, foreign_keys).await?;
+        if plan.numbered.is_some() && !watched.orphan_checks.is_empty() {
+            return refuse(OnlineAlterRejectionReason::NumbersWithForeignKey);
+        }
         comparison.orphan_checks.clone_from(&watched.orphan_checks);
         session.run(COPY_ACTION, "COMMIT").await?;
         Ok(Self {
@@ -266,6 +270,9 @@ impl ShadowTableCopy {
         after: Option<&[KeyText]>,
         rows: u64,
     ) -> Result<ChunkCopyResult, AlterError> {
+        if let Some(numbered) = self.plan.numbered.as_ref().filter(|_| after.is_none()) {
+            self.number_rows(session, numbered).await?;
+        }
         let range = self.original_rows.next_range(session, after, rows).await?;
         if let Err(error) = self.insert(session, &range.condition).await {
             let chunk = Some(range.condition.as_str());

@@ -185,7 +185,7 @@ impl ShadowTableCopy {
         &self,
         session: &mut AdminSession,
     ) -> Result<(), AdminSessionError> {
-        if self.definitions.clauses.sets_auto_increment {
+        if self.definitions.clauses.auto_increment.is_some() {
             return Ok(());
         }
         let new = AlterTempSchemaSql::shadow_table(&self.table);

@@ -106,6 +106,18 @@ impl TableDefinition {
         columns.find(|column| column.name.to_lowercase() == name)
     }
 
+    /// Returns whether InnoDB stores the rows in the order of a key, which is the same on all servers.
+    pub(super) fn is_ordered_by_key(&self) -> bool {
+        let is_virtual = |name: &String| {
+            self.column(name)
+                .is_some_and(|it| it.is_generated && !it.is_stored_generated)
+        };
+        let mut keys = self.keys.iter();
+        keys.any(|key| {
+            key.name == "PRIMARY" || key.prefixes.is_empty() && !key.columns.iter().any(is_virtual)
+        })
+    }
+
     /// Returns a `TIMESTAMP` column that a generated column or a functional index depends on. Such
     /// an expression is evaluated in the time zone of the session that writes the row.
     pub(super) fn timestamp_in_expression(&self) -> Option<&ColumnDefinition> {

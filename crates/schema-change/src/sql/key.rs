@@ -8,6 +8,8 @@ use quorate_sql::{SqlToken, SqlTokenizer, quote, quote_name};
 use super::definition::{ColumnDefinition, TableDefinition};
 use super::{AlterError, NoCommonUniqueKeyError, OnlineAlterRejectionReason, refuse};
 
+/// The name of the column with the new numbers of rows, and of its index.
+pub(super) const NUMBER_COLUMN: &str = "quorate_number";
 /// The largest `SET` whose values are listed to express a range.
 const ENUMERATED_SET_MEMBERS_MAX: u64 = 12;
 /// The largest `SET` whose values the server compares exactly with a number.
@@ -129,6 +131,20 @@ pub(super) fn find_shared_key<'d>(
         }
     }
     refuse(OnlineAlterRejectionReason::NoSharedKey(reason))
+}
+
+/// Returns the key of a copy that numbers the rows in `column`. Only the numbered rows have its index.
+pub(super) fn number_key(column: &ColumnDefinition) -> Result<SharedKey, AlterError> {
+    let key = KeyColumn {
+        old: NUMBER_COLUMN.to_owned(),
+        new: column.name.clone(),
+        kind: key_column_type(column, column, true)
+            .map_err(OnlineAlterRejectionReason::NoSharedKey)?,
+        is_descending: false,
+        is_prefix: false,
+        is_extended: true,
+    };
+    Ok((NUMBER_COLUMN.to_owned(), String::new(), vec![key]))
 }
 
 fn is_basic_key_type(column: &ColumnDefinition) -> bool {

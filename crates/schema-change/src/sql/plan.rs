@@ -8,7 +8,7 @@ use quorate_types::GUARD_COLUMN;
 use super::clauses::AlterClauses;
 use super::conversion::conversion_expression;
 use super::definition::{ColumnDefinition, TableDefinition};
-use super::key::{KeyColumn, KeyText, find_shared_key};
+use super::key::{KeyColumn, KeyText, NUMBER_COLUMN, find_shared_key, number_key};
 use super::{AlterError, OnlineAlterRejectionReason, refuse};
 
 /// The plan for copying rows from the original table into the shadow table.
@@ -25,6 +25,16 @@ pub(super) struct ShadowTableCopyPlan {
     pub(super) old_index: String,
     pub(super) new_index: String,
     pub(super) followed: ChangeTrackedTable,
+    /// Set if the change numbers the rows of a table without a key. The numbers are then the key.
+    pub(super) numbered: Option<NumberedColumn>,
+}
+
+/// The column that a change numbers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct NumberedColumn {
+    pub(super) column_type: String,
+    /// The expression for its present values, or `NULL` for a new column.
+    pub(super) source: String,
 }
 
 impl ShadowTableCopyPlan {
@@ -41,7 +51,7 @@ impl ShadowTableCopyPlan {
                 column: column.name.clone(),
             });
         }
-        let mut values = Vec::new();
+        let (mut values, mut numbered) = (Vec::new(), None);
         let (mut used, mut unconvertible) = (Vec::new(), Vec::new());
         for column in new
             .columns
@@ -50,7 +60,9 @@ impl ShadowTableCopyPlan {
         {
             let source = source_column(column, old, clauses)?;
             used.extend(source.map(|source| source.name.to_lowercase()));
-            if column.is_auto_increment && !source.is_some_and(|source| source.is_auto_increment) {
+            let is_numbered =
+                column.is_auto_increment && !source.is_some_and(|source| source.is_auto_increment);
+            if is_numbered && old.is_ordered_by_key() {
                 return refuse(OnlineAlterRejectionReason::NewAutoIncrement {
                     column: column.name.clone(),
                 });
@@ -58,17 +70,24 @@ impl ShadowTableCopyPlan {
             if column.is_generated {
                 continue;
             }
-            let value = match source {
+            let mut value = match source {
                 Some(source) => conversion_expression(source, column, uses_copy_algorithm)
                     .unwrap_or_else(|| {
                         unconvertible.push(source.name.clone());
                         String::new()
                     }),
+                None if is_numbered => "NULL".to_owned(),
                 None => match new_column_value(column, started_s)? {
                     Some(value) => value,
                     None => continue,
                 },
             };
+            if is_numbered {
+                numbered = Some((
+                    column,
+                    std::mem::replace(&mut value, NUMBER_COLUMN.to_owned()),
+                ));
+            }
             values.push((column.name.clone(), value));
         }
         if !unconvertible.is_empty() {
@@ -79,22 +98,30 @@ impl ShadowTableCopyPlan {
         refuse_unexplained_columns(old, &used, clauses)?;
         let source_of =
             |column: &ColumnDefinition| source_column(column, old, clauses).ok().flatten();
-        let (old_index, new_index, key) = find_shared_key(old, new, &source_of)?;
-        let position =
-            |key: &KeyColumn| old.columns.iter().position(|column| column.name == key.old);
+        let (old_index, new_index, key) = match &numbered {
+            Some((column, _)) => number_key(column)?,
+            None => find_shared_key(old, new, &source_of)?,
+        };
         Ok(Self {
-            followed: ChangeTrackedTable {
-                schema: table.schema.clone(),
-                name: table.table.clone(),
-                column_count: old.columns.len(),
-                key_columns: key.iter().filter_map(position).collect(),
-            },
+            followed: tracked_table(table, old, &key),
             values,
             fixed_length: fixed_length_columns(old, new, clauses),
             key,
             old_index,
             new_index,
+            numbered: numbered.map(|(column, source)| NumberedColumn {
+                column_type: column.column_type.clone(),
+                source,
+            }),
         })
+    }
+
+    /// Returns the table from which the rows of `original` are copied. Numbered rows are in a temporary table.
+    pub(super) fn source(&self, original: &TableName) -> TableName {
+        match self.numbered {
+            Some(_) => TableName::new(super::SHADOW_SCHEMA, "quorate_numbered_rows"),
+            None => original.clone(),
+        }
     }
 
     /// Converts a key from a binlog row event to text. Returns `None` if a value does not match the
@@ -104,6 +131,20 @@ impl ShadowTableCopyPlan {
         values
             .map(|(column, value)| column.kind.format_value(value))
             .collect()
+    }
+}
+
+fn tracked_table(
+    table: &TableName,
+    old: &TableDefinition,
+    key: &[KeyColumn],
+) -> ChangeTrackedTable {
+    let position = |key: &KeyColumn| old.columns.iter().position(|column| column.name == key.old);
+    ChangeTrackedTable {
+        schema: table.schema.clone(),
+        name: table.table.clone(),
+        column_count: old.columns.len(),
+        key_columns: key.iter().filter_map(position).collect(),
     }
 }
 

@@ -72,6 +72,12 @@ pub enum OnlineAlterRejectionReason {
          which rows are copied"
     )]
     NewAutoIncrement { column: String },
+    #[error("the AUTO_INCREMENT column and the foreign key must be added by separate statements")]
+    NumbersWithForeignKey,
+    #[error(
+        "the table was written repeatedly while its rows were numbered; stop its writers, and try again"
+    )]
+    NumberedRowsChanged,
     #[error(
         "the copy might convert the values of {} differently from a plain ALTER TABLE",
         quoted_list(.columns)

@@ -22,7 +22,7 @@ pub(crate) enum SettingRisk {
     WriteInAnotherZone,
 }
 
-/// What the open transaction, if there is one, may have written.
+/// The tables that the open transaction may have written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum Writes {
     #[default]
@@ -32,7 +32,7 @@ enum Writes {
     DependentTable,
 }
 
-/// What a session has done that concerns the expressions of tables.
+/// A session's assignments and writes that concern the expressions of tables.
 #[derive(Debug, Default)]
 pub(crate) struct SettingUse {
     /// The settings that may differ from their global values.

@@ -66,6 +66,7 @@ impl SchemaChangeWorker {
         {
             return Ok(SchemaChangeStartOutcome::AlteredDirectly);
         }
+        let numbers_rows = ShadowTableCopy::is_needed_for_numbers(&mut session, alteration).await?;
         let started_ms = self.host.wall_ms();
         let state = SchemaChangeState {
             id: started_ms,
@@ -90,6 +91,9 @@ impl SchemaChangeWorker {
         match self.create_shadow_table(&mut session, state).await? {
             Ok((state, _)) => Ok(SchemaChangeStartOutcome::Running(Box::new(state))),
             Err(AlterError::Server(error)) => Err(error.into()),
+            Err(reason) if numbers_rows => Ok(SchemaChangeStartOutcome::Unsupported(format!(
+                "the rows of {table} cannot be numbered by a copy: {reason}"
+            ))),
             Err(_) if is_admin_request && existing.is_small() => {
                 AlterTempSchemaSql::set_hidden(&mut session, false).await?;
                 existing.alter_directly(&mut session, alteration).await?;

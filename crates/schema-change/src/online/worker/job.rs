@@ -20,6 +20,7 @@ use crate::online::state::{
 };
 use crate::online::table_lock::{LockedStepOutcome, OperationUnderTableLock, run_under_lock};
 use crate::online::throttle::{ChunkSizer, lagging_replica};
+use crate::online::write_blocker::{BLOCKED_LOCK_WAIT, WriteBlocker};
 use crate::sql::{AlterError, OnlineAlterRejectionReason, ShadowTableCopy, TableSizeEstimate};
 
 /// How many times a step is retried after a duplicate key error before the table is locked to
@@ -59,6 +60,7 @@ pub(super) struct SchemaChangeJob<'w> {
     is_prepared_for_cutover: bool,
     /// When a reader on a replica first postponed the cutover.
     postponed_at: Option<Instant>,
+    blocker: WriteBlocker,
 }
 
 impl<'w> SchemaChangeJob<'w> {
@@ -79,6 +81,9 @@ impl<'w> SchemaChangeJob<'w> {
             }
             None => None,
         };
+        // Numbered rows are in a temporary table of the previous session.
+        let resumed = resumed
+            .filter(|copy| !copy.numbers_rows() || change.copied == ShadowTableCopyProgress::None);
         let (change, copy) = match resumed {
             Some(copy) if copy.has_extended_key() == change.made_with_extended_key => {
                 (change, copy)
@@ -128,6 +133,7 @@ impl<'w> SchemaChangeJob<'w> {
             partitions,
             is_prepared_for_cutover: false,
             postponed_at: None,
+            blocker: WriteBlocker::default(),
         })
     }
 
@@ -187,6 +193,7 @@ impl<'w> SchemaChangeJob<'w> {
                 }
                 // Abandon any running count of the rows.
                 self.copier.check.restart();
+                self.blocker.release();
                 let change = self.copier.change.clone();
                 self.worker
                     .clean_up(&mut self.copier.session, &change)
@@ -212,6 +219,12 @@ impl<'w> SchemaChangeJob<'w> {
 
     async fn restart_copy(&mut self, reason: &str) -> Result<(), SchemaChangeError> {
         tracing::info!(reason = %reason, "restarting the row copy of the online schema change");
+        if self.copier.copy.numbers_rows()
+            && let Err(reason) = self.blocker.on_restart()
+        {
+            self.fail(&reason.into());
+            return Ok(());
+        }
         self.copier.check.restart();
         self.is_prepared_for_cutover = false;
         let change = self.copier.change.clone();
@@ -229,7 +242,26 @@ impl<'w> SchemaChangeJob<'w> {
         Ok(())
     }
 
+    /// Blocks writes for a copy that numbers rows, unless it is paused. Returns whether the next step can run.
+    async fn prepare_numbering(&mut self) -> Result<bool, SchemaChangeError> {
+        self.copier.check.skip();
+        let is_paused = self.copier.change.paused;
+        if is_paused {
+            self.blocker.release();
+        } else if !self.blocker.is_blocking() {
+            self.blocker
+                .block(self.worker.session().await?, &self.copier.copy)
+                .await?;
+        }
+        Ok(is_paused || self.blocker.is_blocking())
+    }
+
     async fn step(&mut self) -> Result<(), SchemaChangeError> {
+        if self.copier.copy.numbers_rows() && !self.prepare_numbering().await? {
+            return self
+                .idle("is waiting for a transaction that uses the table")
+                .await;
+        }
         if self.duplicates > DUPLICATE_RETRIES && Instant::now() >= self.next_lock_attempt {
             let rows = self.chunk_sizer.rows();
             let checkpoint = self.copier.change.followed.clone();
@@ -239,7 +271,9 @@ impl<'w> SchemaChangeJob<'w> {
         }
         let is_paused = self.copier.change.paused;
         let is_copied = self.copier.change.copied == ShadowTableCopyProgress::All;
-        let lagging = lagging_replica(&self.worker.host.cluster_view());
+        // Blocked writers must not wait for a replica.
+        let lagging = lagging_replica(&self.worker.host.cluster_view())
+            .filter(|_| !self.blocker.is_blocking());
         self.copier.chunk_follows =
             !is_copied && !is_paused && lagging.is_none() && self.duplicates == 0;
         self.copier.may_split = self.duplicates == 0;
@@ -278,7 +312,7 @@ impl<'w> SchemaChangeJob<'w> {
         let is_overdue = self
             .postponed_at
             .is_some_and(|at| at.elapsed() >= READER_WAIT_MAX);
-        if is_overdue {
+        if is_overdue || self.blocker.is_blocking() {
             return Ok(None);
         }
         if self.postponed_at.is_none() {
@@ -400,16 +434,20 @@ impl<'w> SchemaChangeJob<'w> {
         let copier = &mut self.copier;
         copier.copy.prepare_lock(&mut copier.session).await?;
         let mut killer = self.worker.session().await?;
-        let result = run_under_lock(
+        let lock_timeout = match self.blocker.is_blocking() {
+            true => BLOCKED_LOCK_WAIT,
+            false => self.lock_backoff.lock_timeout(),
+        };
+        let locked = run_under_lock(
             &mut self.copier,
             (&self.worker.log, &self.worker.swapper),
             &mut killer,
             operation,
             &checkpoint,
-            self.lock_backoff.lock_timeout(),
+            lock_timeout,
             self.unfinished.time_limit(self.partitions),
-        )
-        .await;
+        );
+        let (result, ()) = tokio::join!(biased; locked, self.blocker.hand_over());
         self.unfinished.interruptions = match result {
             Ok(LockedStepOutcome::TimedOut) | Err(SchemaChangeError::Interrupted(_)) => {
                 self.unfinished.interruptions + 1
