@@ -171,7 +171,7 @@ async fn write(id: u64, consensus: Consensus, shared: SharedState) {
                 sequence,
             };
             let batch = TransactionBatch {
-                time_zones: quorate_types::TimeZones::new(),
+                settings: quorate_types::TransactionSettings::new(),
                 epoch,
                 first_number: number,
                 source: BinlogSource {

@@ -1,6 +1,7 @@
 //! Tests of the replication of transactions and settings through the Raft log.
 
 mod cascading_deletes;
+mod failed_statements;
 mod feed_address;
 mod flow_control;
 mod load_data;
@@ -8,3 +9,4 @@ mod memory_limits;
 mod shared_settings;
 mod time_zones;
 mod transaction_kinds;
+mod unreplicated_objects;

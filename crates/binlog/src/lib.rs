@@ -95,6 +95,6 @@ pub use tail::{
 };
 pub use time_zone::{add_time_zone, schemas_missing_time_zone};
 pub use view_ddl::{
-    is_standalone_statement, origin_of_statement, stored_program_ddl_text, table_ddl_text,
-    view_ddl_text,
+    is_standalone_statement, may_read_settings, origin_of_statement, stored_program_ddl_text,
+    table_ddl_text, view_ddl_text,
 };

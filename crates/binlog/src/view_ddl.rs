@@ -88,6 +88,12 @@ pub fn is_standalone_statement(events: &[u8]) -> bool {
     standalone_statement(events).is_some()
 }
 
+/// Returns whether the transaction is one statement whose result can depend on settings. The parts of an XA transaction are not.
+#[must_use]
+pub fn may_read_settings(events: &[u8]) -> bool {
+    standalone_statement(events).is_some_and(|query| !query.text.starts_with(b"XA "))
+}
+
 /// Returns the transaction's statement if it is a standalone statement.
 pub(crate) fn standalone_statement(events: &[u8]) -> Option<QueryEvent<'_>> {
     let mut rest = events;

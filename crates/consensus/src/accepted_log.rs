@@ -422,7 +422,7 @@ fn command(entry: &RaftEntry) -> Option<&Command> {
 /// contain them.
 fn accepted_entry(record: &TransactionIndexRecord, entry: &RaftEntry) -> Option<AcceptedEntry> {
     let indexed = record.transactions.iter();
-    let (epoch, source, transactions, time_zones) = match command(entry)? {
+    let (epoch, source, transactions, settings) = match command(entry)? {
         Command::Transactions(batch) => {
             let unfragmented = indexed.map(|txn| {
                 let EventLocationInRaftLog::Entry { position } = txn.location else {
@@ -436,7 +436,7 @@ fn accepted_entry(record: &TransactionIndexRecord, entry: &RaftEntry) -> Option<
                 batch.epoch,
                 &batch.source,
                 unfragmented.collect::<Option<_>>()?,
-                batch.time_zones.clone(),
+                batch.settings.clone(),
             )
         }
         Command::Fragment(last) => {
@@ -448,18 +448,17 @@ fn accepted_entry(record: &TransactionIndexRecord, entry: &RaftEntry) -> Option<
                     TransactionFragmentCursor::new(txn.gtid, last.epoch, first..=record.index);
                 Some(AcceptedTransaction::Fragmented(parts))
             });
-            let zone = last.time_zone.clone().map(|zone| (last.gtid, zone));
             (
                 last.epoch,
                 &last.source,
                 parts.collect::<Option<_>>()?,
-                zone.into_iter().collect(),
+                [(last.gtid, last.settings.clone())].into(),
             )
         }
         _ => return None,
     };
     Some(AcceptedEntry {
-        time_zones,
+        settings,
         index: record.index,
         epoch,
         source: source.clone(),

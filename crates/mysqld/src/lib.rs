@@ -99,6 +99,7 @@ pub use session::initial_accounts::{InitialAccounts, InitializationMarker};
 pub use session::inspection::{ServerAccount, ServerDescription};
 pub use session::new_account::NewAccount;
 pub use session::open_transactions::OpenTransaction;
+pub use session::preflight::inexact_tables::INEXACT_TABLE_CHECKS;
 pub use session::preflight::{PreflightFinding, ServerFacts, Severity, compare_facts};
 pub use session::process_list::StatementState;
 pub use session::replication::{ReplicaRowFormatRequirement, ReplicationSource, ReplicationStatus};
@@ -113,6 +114,7 @@ pub use session::stored_programs::StoredProgramNames;
 pub use session::suspect_tables::PossiblyDivergedTables;
 pub use session::table_readers::TableReader;
 pub use session::unlogged_settings::TimeZoneSource;
+pub use session::unreplicated::{UnreplicatedKind, UnreplicatedObjects};
 pub use session::verify::{BaseTable, Definitions, KeyRange, TableName};
 pub use session::xa_deadlock::XaDeadlock;
 pub use settings::history::{

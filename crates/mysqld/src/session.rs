@@ -46,6 +46,7 @@ pub(crate) mod suspect_tables;
 pub(crate) mod table_readers;
 pub(crate) mod unlogged_sessions;
 pub(crate) mod unlogged_settings;
+pub(crate) mod unreplicated;
 pub(crate) mod verify;
 pub(crate) mod views;
 pub(crate) mod xa_deadlock;

@@ -3,11 +3,10 @@
 use std::error::Error;
 use std::sync::Arc;
 
-use quorate_mysqld::{AdminSession, AdminSessionError};
+use quorate_mysqld::AdminSession;
 use quorate_proxy::{OnlineSchemaChanges, RoleWatch};
 use quorate_schema_change::{
-    AlterRequestHandler, AlterTableHandler, ForeignKeyCutover, SchemaChangeClient,
-    SchemaChangeHost, SharedLog,
+    AlterRequestHandler, AlterTableHandler, SchemaChangeClient, SchemaChangeHost, SharedLog,
 };
 use quorate_types::{
     ClusterId, ClusterView, Epoch, GtidSet, LogIndex, NodeId, SchemaChangeProgress,
@@ -16,7 +15,6 @@ use tokio::sync::watch;
 use tonic::transport::Channel;
 
 use crate::core::context::NodeContext;
-use crate::core::hooks::BeforeWrites;
 use crate::core::log::RaftLogTransactionReader;
 use crate::core::server::ServerHandle;
 use crate::core::shared_state::set_if_changed;
@@ -50,17 +48,6 @@ pub(crate) fn start(
         client: SchemaChangeClient::if_enabled(&host, &context.config.applications, &remote),
         admin,
         remote,
-    }
-}
-
-/// Completes or undoes the cutover of a table with foreign keys, if the previous primary or the source cluster failed
-/// during it. Until then those keys are not enforced correctly (decision 12).
-pub(crate) struct SettleCutover;
-
-#[tonic::async_trait]
-impl BeforeWrites for SettleCutover {
-    async fn run(&self, session: &mut AdminSession) -> Result<(), AdminSessionError> {
-        ForeignKeyCutover::settle_before_writes(session).await
     }
 }
 

@@ -20,4 +20,5 @@ pub(crate) mod probe;
 pub(crate) mod restart;
 pub(crate) mod server_check;
 mod settings;
+pub(crate) mod statements;
 mod template;

@@ -13,6 +13,7 @@ mod alter;
 mod announce;
 mod api;
 mod backlog;
+mod before_writes;
 mod clock;
 mod connection_counter;
 mod core;

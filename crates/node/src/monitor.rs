@@ -9,6 +9,7 @@ mod init_connect;
 mod node_accounts;
 mod outdated_secrets;
 mod scheduled_events;
+mod unreplicated;
 mod views;
 
 use quorate_mysqld::Host;
@@ -30,5 +31,6 @@ pub(crate) fn start<N: Net, H: Host>(checks: &mut CheckRunner<'_, N, H>) {
     checks.spawn(configuration::ConfigurationCheck::default());
     checks.spawn(direct_sessions::DirectSessionCheck::default());
     checks.spawn(init_connect::InitConnectCheck::default());
+    checks.spawn(unreplicated::UnreplicatedRecorder::default());
     checks.spawn(views::ViewCacheRefresh::<H>::new());
 }

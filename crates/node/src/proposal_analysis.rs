@@ -11,7 +11,7 @@ use quorate_mysqld::Host;
 use quorate_net::Net;
 use quorate_proxy::{StoredPrograms, WriteThrottle};
 use quorate_sql::ExpressionSetting;
-use quorate_types::{Command, Epoch, FRAGMENT_FIRST, Gtid, TimeZones};
+use quorate_types::{Command, Epoch, FRAGMENT_FIRST, Gtid, TransactionSettings, WRITER_TIME_ZONE};
 use tokio::sync::watch;
 
 use crate::core::context::NodeContext;
@@ -19,7 +19,7 @@ use crate::core::hooks::{ProposalHook, ProposalObserver};
 use crate::core::server::ManagedServer;
 use crate::core::shared_state::pending_checks::PendingConsistencyChecks;
 use crate::core::shared_state::views::SqlViewCache;
-use crate::settings::statement_settings::{StatementBasedTransaction, StatementSettingsSender};
+use crate::settings::statement_settings::{StatementBasedTransaction, StatementSettingsReader};
 use crate::settings::time_zones::TimeZoneReader;
 
 /// Starts the analysis of the proposals in each epoch.
@@ -38,7 +38,8 @@ impl<N: Net, H: Host> ProposalHook for ProposalAnalysis<N, H> {
             programs: self.context.serving.views.programs.subscribe(),
             time_zones: TimeZoneReader::start(&self.server),
             last_zone: Mutex::default(),
-            sync_settings: StatementSettingsSender::start(&self.context, &self.server),
+            unfinished: Mutex::default(),
+            statement_settings: StatementSettingsReader::start(&self.context, &self.server),
             throttle: self.throttle.clone(),
         })
     }
@@ -52,7 +53,9 @@ struct EpochAnalysis<N, H: Host> {
     programs: watch::Receiver<Arc<StoredPrograms>>,
     time_zones: TimeZoneReader<N, H>,
     last_zone: Mutex<Option<String>>,
-    sync_settings: Arc<StatementSettingsSender<N, H>>,
+    /// The settings of a statement whose last fragment has yet to be proposed.
+    unfinished: Mutex<TransactionSettings>,
+    statement_settings: Arc<StatementSettingsReader<N, H>>,
     throttle: WriteThrottle,
 }
 
@@ -97,10 +100,10 @@ impl<N: Net, H: Host> EpochAnalysis<N, H> {
 
     /// If the server does not report a zone, the transaction gets the
     /// last zone that was read, and its tables are compared afterwards.
-    async fn read_time_zones(&self, command: &Command) -> TimeZones {
+    async fn read_time_zones(&self, command: &Command) -> TransactionSettings {
         let missing = self.find_missing_zones(command);
         if missing.is_empty() {
-            return TimeZones::new();
+            return TransactionSettings::new();
         }
         let gtids = missing.iter().map(|(gtid, _)| *gtid).collect();
         let mut zones = self.time_zones.read(gtids).await;
@@ -119,7 +122,8 @@ impl<N: Net, H: Host> EpochAnalysis<N, H> {
             self.pending_checks
                 .send_modify(|checks| checks.on_proposal(self.epoch, gtid, &recomputed));
         }
-        zones
+        let to_settings = |(gtid, zone)| (gtid, [(WRITER_TIME_ZONE.to_owned(), zone)].into());
+        zones.into_iter().map(to_settings).collect()
     }
 
     /// Records each transaction of `command` in the view cache, the throttle and the pending
@@ -155,10 +159,19 @@ impl<N: Net, H: Host> EpochAnalysis<N, H> {
 
 #[tonic::async_trait]
 impl<N: Net, H: Host> ProposalObserver for EpochAnalysis<N, H> {
-    async fn before_proposal(&self, command: &Command) -> TimeZones {
+    async fn before_proposal(&self, command: &Command) -> TransactionSettings {
+        let mut statements = std::mem::take(&mut *self.unfinished.lock());
         for statement in self.inspect_command(command) {
-            self.sync_settings.clone().send(statement).await;
+            statements.extend(self.statement_settings.clone().read(statement).await);
         }
-        self.read_time_zones(command).await
+        if matches!(command, Command::Fragment(fragment) if fragment.end.is_none()) {
+            *self.unfinished.lock() = statements;
+            return TransactionSettings::new();
+        }
+        let mut settings = self.read_time_zones(command).await;
+        for (gtid, statement) in statements {
+            settings.entry(gtid).or_default().extend(statement);
+        }
+        settings
     }
 }

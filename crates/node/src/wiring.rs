@@ -10,14 +10,16 @@ use quorate_proxy::WriteThrottle;
 use quorate_role::RoleInput;
 use tokio::sync::{Mutex, mpsc, watch};
 
-use crate::alter::{self, SettleCutover};
+use crate::alter;
 use crate::announce;
 use crate::api::admin::{AdminService, MysqldRequestHandlers};
 use crate::api::backup::BackupService;
 use crate::api::export::BinlogExporter;
 use crate::api::grpc::GrpcServer;
 use crate::api::metrics::register_status;
+use crate::api::statements::StatementsService;
 use crate::backlog;
+use crate::before_writes::PrepareForClients;
 use crate::core::context::NodeContext;
 use crate::core::control::driver::RoleStateMachineDriver;
 use crate::core::handles::CoreHandles;
@@ -44,7 +46,6 @@ use crate::password_cache::LocalAccountLookup;
 use crate::ports::{ProxyServices, start_gate, start_proxy};
 use crate::proposal_analysis::ProposalAnalysis;
 use crate::settings::shared_settings::SettingsSynchronizer;
-use crate::settings::statement_settings::StatementsService;
 use crate::shutdown::ClientDrain;
 use crate::start::listeners::Listeners;
 use crate::start::member_file;
@@ -92,7 +93,7 @@ pub(crate) fn start_components<N: Net, H: Host>(
 ) -> NodeShutdownHandles {
     let (local_feed, applications) = (listeners.local_feed_endpoint(), listeners.applications);
     let (net, host) = (mysqld.net, mysqld.host);
-    let server = &ManagedServer::new(context, net, host, &local_feed, Box::new(SettleCutover));
+    let server = &ManagedServer::new(context, net, host, &local_feed, Box::new(PrepareForClients));
     // Only the jobs and the monitoring tasks may hold this, because capture runs until it is
     // dropped.
     let state = server.new_state(mysqld.settings);
@@ -126,10 +127,8 @@ pub(crate) fn start_components<N: Net, H: Host>(
     let stopped = RoleStateMachineDriver::start(context, jobs, inputs, tasks);
     let follow = follow::start(context, &handles.consensus, server, state.clone(), tasks);
     start_server_monitoring(context, server, &state, handles, throttle, tasks);
-    let statements = StatementsService {
-        execute_with: SettingsSynchronizer::start(context, server, state, tasks),
-        alter_handler: alter.remote,
-    };
+    SettingsSynchronizer::start(context, server, state, tasks);
+    let statements = StatementsService::new(context, alter.remote);
 
     // Log retention, the status and cluster membership.
     LogRetentionTask::start(context, tasks);

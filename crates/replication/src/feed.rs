@@ -29,7 +29,7 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use quorate_mysql_wire::sanitize_scramble;
 use quorate_net::{ClusterTls, Listener};
-use quorate_types::{ClusterId, Gtid, GtidSet, Secret, Uuid};
+use quorate_types::{ClusterId, Gtid, GtidSet, Secret, Uuid, WriterSettings};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::watch;
@@ -151,10 +151,13 @@ type ServerUuidsFn = Arc<dyn Fn() -> Vec<Uuid> + Send + Sync>;
 
 /// A callback that runs before the feed sends a transaction to the local mysqld. It may return a
 /// future that the feed awaits first. Its arguments are the transaction's GTID, all GTIDs that
-/// mysqld has already received, and the transaction's events, which are empty if the transaction is
-/// stored in fragments.
-pub type BeforeTransactionFn =
-    Arc<dyn Fn(Gtid, &GtidSet, &[u8]) -> Option<BoxFuture<'static, ()>> + Send + Sync>;
+/// mysqld has already received, the transaction's events, which are empty if the transaction is
+/// stored in fragments, and its settings.
+pub type BeforeTransactionFn = Arc<
+    dyn Fn(Gtid, &GtidSet, &[u8], Option<&WriterSettings>) -> Option<BoxFuture<'static, ()>>
+        + Send
+        + Sync,
+>;
 
 impl<L: CommittedLog> Feed<L> {
     #[must_use]

@@ -51,7 +51,7 @@ impl MemoryLog {
             }),
         };
         let entry = AcceptedEntry {
-            time_zones: quorate_types::TimeZones::new(),
+            settings: quorate_types::TransactionSettings::new(),
             index: LogIndex(index),
             epoch,
             source: BinlogSource {

@@ -22,7 +22,7 @@ pub struct AcceptedEntry {
     pub epoch: Epoch,
     pub source: BinlogSource,
     pub transactions: Vec<AcceptedTransaction>,
-    pub time_zones: crate::command::TimeZones,
+    pub settings: crate::command::TransactionSettings,
 }
 
 impl AcceptedEntry {

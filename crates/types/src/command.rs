@@ -99,12 +99,18 @@ pub struct TransactionBatch {
     pub first_number: u64,
     pub source: BinlogSource,
     pub transactions: Vec<Transaction>,
-    pub time_zones: TimeZones,
+    pub settings: TransactionSettings,
 }
 
-/// The time zones of the writers' sessions, for those transactions whose events lack a zone that a replica needs. They
-/// are kept beside the events, which must stay as the primary wrote them.
-pub type TimeZones = std::collections::BTreeMap<Gtid, String>;
+/// The values, by name, of the MySQL variables that a replica needs for a transaction and that the binlog does not record.
+pub type WriterSettings = std::collections::BTreeMap<String, String>;
+
+/// The [`WriterSettings`] of the transactions that have any. They are kept beside the events, which must stay as the primary
+/// wrote them.
+pub type TransactionSettings = std::collections::BTreeMap<Gtid, WriterSettings>;
+
+/// The only name in the [`WriterSettings`] of a transaction with row events.
+pub const WRITER_TIME_ZONE: &str = "time_zone";
 
 /// A complete transaction with its binlog events as the primary wrote them, starting with the GTID
 /// event.
@@ -132,8 +138,8 @@ pub struct Fragment {
     pub end: Option<FragmentEnd>,
     pub source: BinlogSource,
     pub bytes: Bytes,
-    /// See [`TimeZones`]. Set only on the last fragment.
-    pub time_zone: Option<String>,
+    /// Set only on the last fragment.
+    pub settings: WriterSettings,
 }
 
 /// The length and checksums that the fragments of a transaction must match when they are joined.

@@ -43,7 +43,8 @@ pub use cluster::{
 };
 pub use command::{
     AcceptErrant, BinlogSource, ClonePermit, ClonePermitChange, Command, FRAGMENT_FIRST, Fragment,
-    FragmentEnd, TimeZones, Transaction, TransactionBatch,
+    FragmentEnd, Transaction, TransactionBatch, TransactionSettings, WRITER_TIME_ZONE,
+    WriterSettings,
 };
 pub use error_chain::error_chain;
 pub use following::{ClusterWriteMode, FollowStatus, SourceLogin};

@@ -4,7 +4,8 @@ use bytes::Bytes;
 use prost::Message;
 use quorate_types::{
     AcceptErrant, BinlogSource, ClonePermit, ClonePermitChange, ClusterSettings, Command, Fragment,
-    FragmentEnd, GtidSet, Incarnation, LogIndex, NodeId, TimeZones, Transaction, TransactionBatch,
+    FragmentEnd, GtidSet, Incarnation, LogIndex, NodeId, Transaction, TransactionBatch,
+    TransactionSettings, WriterSettings,
 };
 use v1::payload::Kind;
 
@@ -125,16 +126,30 @@ impl From<v1::Cloning> for ClonePermitChange {
     }
 }
 
+fn encode_settings(settings: &WriterSettings) -> Vec<String> {
+    settings
+        .iter()
+        .map(|(name, value)| format!("{name}={value}"))
+        .collect()
+}
+
+fn decode_settings(assignments: &[String]) -> WriterSettings {
+    let pairs = assignments.iter().filter_map(|text| text.split_once('='));
+    pairs
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .collect()
+}
+
 impl From<&TransactionBatch> for v1::TransactionBatch {
     fn from(batch: &TransactionBatch) -> Self {
         let encode = |transaction: &Transaction| v1::Transaction {
             gtid: Some(transaction.gtid.into()),
             checksum: transaction.checksum,
             events: transaction.events.clone(),
-            time_zone: batch
-                .time_zones
+            settings: batch
+                .settings
                 .get(&transaction.gtid)
-                .cloned()
+                .map(encode_settings)
                 .unwrap_or_default(),
         };
         Self {
@@ -150,11 +165,11 @@ impl TryFrom<v1::TransactionBatch> for TransactionBatch {
     type Error = DecodeError;
 
     fn try_from(batch: v1::TransactionBatch) -> Result<Self, DecodeError> {
-        let mut time_zones = TimeZones::new();
+        let mut settings = TransactionSettings::new();
         let decode = |transaction: v1::Transaction| {
             let gtid = required(transaction.gtid, "transaction.gtid")?.try_into()?;
-            if !transaction.time_zone.is_empty() {
-                time_zones.insert(gtid, transaction.time_zone);
+            if !transaction.settings.is_empty() {
+                settings.insert(gtid, decode_settings(&transaction.settings));
             }
             Ok(Transaction {
                 gtid,
@@ -168,7 +183,7 @@ impl TryFrom<v1::TransactionBatch> for TransactionBatch {
             first_number: batch.first_number,
             source: required(batch.source, "transactions.source")?.into(),
             transactions: transactions.collect::<Result<_, DecodeError>>()?,
-            time_zones,
+            settings,
         })
     }
 }
@@ -183,7 +198,7 @@ impl From<&Fragment> for v1::Fragment {
             end: fragment.end.map(Into::into),
             source: Some((&fragment.source).into()),
             bytes: fragment.bytes.clone(),
-            time_zone: fragment.time_zone.clone().unwrap_or_default(),
+            settings: encode_settings(&fragment.settings),
         }
     }
 }
@@ -200,7 +215,7 @@ impl TryFrom<v1::Fragment> for Fragment {
             end: fragment.end.map(Into::into),
             source: required(fragment.source, "fragment.source")?.into(),
             bytes: fragment.bytes,
-            time_zone: Some(fragment.time_zone).filter(|zone| !zone.is_empty()),
+            settings: decode_settings(&fragment.settings),
         })
     }
 }

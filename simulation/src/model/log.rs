@@ -269,7 +269,7 @@ fn command(leader: LeaderId, payload: ModelLogEntryPayload) -> Command {
             gtid,
             txn,
         } => Command::Transactions(TransactionBatch {
-            time_zones: quorate_types::TimeZones::new(),
+            settings: quorate_types::TransactionSettings::new(),
             epoch: epoch.epoch(),
             first_number: u64::from(number),
             source: BinlogSource {

@@ -198,6 +198,9 @@ async fn select(process: &Arc<Process>, session: u64, sql: &str) -> StatementRes
     if lower.starts_with("select wait_for_executed_gtid_set") {
         return wait_for_executed(process, sql).await;
     }
+    if lower.contains("from quorate_catalog.") {
+        return StatementResponse::error(1049, "Unknown database");
+    }
     if lower.contains("innodb_trx") {
         let (open, refreshed) = process.volatile(SimulatedMysqldMemoryState::list_transactions);
         let row = |id: u64, flag: u8| [id, 0, flag.into(), 0].map(|n| n.to_string()).to_vec();
@@ -297,6 +300,7 @@ fn validation_query(lower: &str) -> Option<StatementResponse> {
         "variables_by_thread",
         "performance_schema.status_by_account",
         "from mysql.component",
+        "information_schema.column_statistics",
         "performance_schema.variables_info",
         "performance_schema.persisted_variables",
     ];

@@ -56,7 +56,7 @@ pub(super) fn invalid_proposals(cluster: &mut Cluster) -> Result<(), Violation> 
     for (key, (epoch, first_number, gtid)) in (FIRST_KEY..).zip(proposals) {
         let (source, transaction) = captured_transaction(gtid, Change::Insert { key, value: 0 });
         let batch = TransactionBatch {
-            time_zones: quorate_types::TimeZones::new(),
+            settings: quorate_types::TransactionSettings::new(),
             epoch,
             first_number,
             source,

@@ -1,5 +1,4 @@
-//! The status, `quorate check` and a metric name what differs between nodes, and the manual's way to
-//! install a component removes the difference.
+//! The status, `quorate check` and a metric name what differs between nodes.
 
 use std::process::Command;
 use std::time::Duration;
@@ -10,8 +9,7 @@ use quorate_types::NodeId;
 use crate::BINARY;
 
 const TIMEOUT: Duration = Duration::from_secs(40);
-const INSTALL: &str = "INSTALL COMPONENT 'file://component_validate_password'";
-const ER_NOT_VALID_PASSWORD: &str = "1819";
+const INSTALL: &str = "INSTALL PLUGIN mysql_no_login SONAME 'mysql_no_login.so'";
 
 /// Waits until the parts of a node's status message contain `expected`, and there are no others.
 async fn wait_for_report(cluster: &Cluster, id: NodeId, expected: &[&str]) {
@@ -54,14 +52,14 @@ async fn differences_are_reported_until_they_are_removed() {
     let edited = original.replace("[mysqld]", "[mysqld]\nenable_events = false");
     std::fs::write(&config, edited).expect("edit the config");
 
-    let component = "only the primary has the component file://component_validate_password";
+    let plugin = "only the primary has the plugin mysql_no_login";
     let on_second = [
-        component,
+        plugin,
         "SET PERSIST tmp_table_size",
         "tmp_table_size is 1048576, but 16777216",
     ];
     let on_third = [
-        component,
+        plugin,
         "needs a restart for the edits of mysqld.enable_events",
     ];
     wait_for_report(&cluster, second, &on_second).await;
@@ -92,9 +90,6 @@ async fn differences_are_reported_until_they_are_removed() {
         cluster.switch_over(id).await;
         let mut root = cluster.node(id).root().await;
         root.run_all(&[INSTALL]).await;
-        let weak = root.run("CREATE USER weak IDENTIFIED BY 'a'").await;
-        let refusal = format!("{:?}", weak.expect_err("the policy applies"));
-        assert!(refusal.contains(ER_NOT_VALID_PASSWORD), "{refusal}");
     }
     for id in [first, second, third] {
         wait_for_report(&cluster, id, &[]).await;

@@ -1,5 +1,6 @@
 //! The proxy refuses the DDL that MySQL would log with another meaning, and accepts its neighbours.
 
+use std::process::Command;
 use std::time::Duration;
 
 use quorate_tests::{Cluster, ClusterOptions, SqlError, assert_servers_equal};
@@ -27,6 +28,10 @@ async fn are_refused_before_they_take_effect() {
         ("CREATE TABLE b LIKE votes", false),
         ("SET sql_mode = 'NO_BACKSLASH_ESCAPES'", false),
         ("CREATE TABLE c SELECT * FROM paths", true),
+        (r"CREATE PROCEDURE q() COMMENT 'a\b' DO 1", true),
+        ("CREATE TABLE c (FTS_DOC_ID BIGINT UNSIGNED NOT NULL)", true),
+        ("INSERT INTO paths VALUES (), ()", false),
+        ("DO 0; ALTER TABLE paths ADD id SERIAL", true),
         ("SET sql_mode = DEFAULT", false),
         ("CREATE TEMPORARY TABLE scratch (kind ENUM('👍'))", false),
         ("CREATE TABLE c LIKE scratch", true),
@@ -44,6 +49,25 @@ async fn are_refused_before_they_take_effect() {
             result => panic!("{statement}: {result:?}"),
         }
     }
+    let primary = cluster.node(cluster.wait_for_primary(TIMEOUT).await);
+    let existing = [
+        "CREATE TABLE app.documents (FTS_DOC_ID BIGINT UNSIGNED NOT NULL)",
+        "CREATE TABLE app.keyless (k INT UNIQUE)",
+        "CREATE TABLE app.child (k INT, FOREIGN KEY (k) REFERENCES app.keyless (k) ON UPDATE CASCADE)",
+    ];
+    primary.root().await.run_all(&existing).await;
+    let check = Command::new(BINARY)
+        .args(["check", "--config"])
+        .arg(primary.config())
+        .output();
+    let report = String::from_utf8(check.expect("failed to run quorate check").stdout)
+        .expect("the report is UTF-8");
+    let report = report.split_whitespace().collect::<Vec<_>>().join(" ");
+    assert!(
+        report.contains("FTS_DOC_ID column: app.documents")
+            && report.contains("cascade: app.keyless"),
+        "{report}"
+    );
     assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
     cluster.stop();
 }

@@ -171,3 +171,52 @@ async fn connect(cluster: &Cluster, id: quorate_types::NodeId) -> SqlClient {
     let port = cluster.node(id).ports.read_write;
     SqlClient::connect(port).await.expect("connect")
 }
+
+/// The replica learns of all changes before it executes the first statement, and there are more than the history keeps.
+#[tokio::test(flavor = "multi_thread")]
+async fn lagging_replica_executes_each_statement_with_the_settings_of_its_time() {
+    const TABLES: u32 = 120;
+    let cluster = Cluster::start("lagging-settings", BINARY, ClusterOptions::default()).await;
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
+    let (mut root, replica) = (
+        cluster.node(primary).root().await,
+        cluster.others(primary)[0],
+    );
+    root.run_all(&["USE app", "CREATE TABLE gate (id INT PRIMARY KEY)"])
+        .await;
+    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
+    let mut locker = cluster.node(replica).root().await;
+    locker.run_all(&["BEGIN", "SELECT * FROM app.gate"]).await;
+    root.run_all(&["DROP TABLE gate"]).await;
+    for number in 0..TABLES {
+        let format = ["COMPACT", "REDUNDANT", "DYNAMIC"][number as usize % 3];
+        root.run_all(&[
+            &format!(
+                "SET GLOBAL innodb_default_row_format = {format}, SESSION default_week_format = {}",
+                number % 8
+            ),
+            &format!("CREATE TABLE t{number} (d DATE PRIMARY KEY, w INT AS (WEEK(d)) STORED)"),
+        ])
+        .await;
+    }
+    locker.run_all(&["COMMIT"]).await;
+    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
+    let query = "SELECT TABLE_NAME, ROW_FORMAT, GENERATION_EXPRESSION FROM information_schema.TABLES \
+        JOIN information_schema.COLUMNS USING (TABLE_SCHEMA, TABLE_NAME) WHERE TABLE_SCHEMA = 'app' ORDER BY 1, 3";
+    let expected = root.rows(query).await.expect(query);
+    for id in cluster.others(primary) {
+        assert_eq!(
+            cluster
+                .node(id)
+                .root()
+                .await
+                .rows(query)
+                .await
+                .expect(query),
+            expected,
+            "node {id}"
+        );
+    }
+    assert_eq!(cluster.unexpected_log_lines(&[]), [] as [String; 0]);
+    cluster.stop();
+}

@@ -214,7 +214,7 @@ impl OpenArchivedBinlog {
             })
         };
         Ok(AcceptedEntry {
-            time_zones: quorate_types::TimeZones::new(),
+            settings: quorate_types::TransactionSettings::new(),
             index: at,
             epoch: self.epoch(),
             source: self.source.clone(),

@@ -36,7 +36,7 @@ async fn apply(machine: &mut StateMachine, index: u64, command: Command) {
 fn transaction() -> Command {
     let source = GtidSource::from(Uuid([7; 16]));
     Command::Transactions(TransactionBatch {
-        time_zones: quorate_types::TimeZones::new(),
+        settings: quorate_types::TransactionSettings::new(),
         epoch: Epoch(log_id(raft_id(1))),
         first_number: 1,
         source: BinlogSource {

@@ -66,7 +66,7 @@ fn batch(epoch: Epoch, first_number: u64, gtids: &[Gtid]) -> Command {
         events: Bytes::from_static(b"events"),
     });
     Command::Transactions(TransactionBatch {
-        time_zones: quorate_types::TimeZones::new(),
+        settings: quorate_types::TransactionSettings::new(),
         epoch,
         first_number,
         source: source(),
@@ -76,7 +76,7 @@ fn batch(epoch: Epoch, first_number: u64, gtids: &[Gtid]) -> Command {
 
 fn fragment(epoch: Epoch, number: u64, gtid: Gtid, part: u32, end: Option<FragmentEnd>) -> Command {
     Command::Fragment(Fragment {
-        time_zone: None,
+        settings: quorate_types::WriterSettings::new(),
         epoch,
         number,
         gtid,

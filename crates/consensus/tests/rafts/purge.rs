@@ -60,7 +60,7 @@ impl TransactionWriter {
                 checksum: 7,
             });
             let fragment = Fragment {
-                time_zone: None,
+                settings: quorate_types::WriterSettings::new(),
                 epoch: self.epoch,
                 number: self.number,
                 gtid: gtid(self.next_gtid),

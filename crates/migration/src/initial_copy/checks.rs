@@ -120,6 +120,16 @@ pub(crate) async fn run_preflight(
             only_on_source(source, target, sql).await?,
         ));
     }
+    for (problem, advice, sql) in quorate_mysqld::INEXACT_TABLE_CHECKS {
+        let names = source
+            .query_names("check the tables' definitions", sql)
+            .await?;
+        let text = format!("The source has {problem} ({advice})");
+        notes.extend(format_list(
+            &text,
+            names.into_iter().take(NAMES_PER_NOTE_MAX).collect(),
+        ));
+    }
     for (kind, sql) in SKIPPED_WITH_NOTE {
         let names = only_on_source(source, target, sql).await?;
         let text = match names.len() {

@@ -21,7 +21,7 @@ const LOCAL_SETTINGS: [&str; 6] = [
 /// The parts of a server's configuration that are not replicated.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServerConfiguration {
-    /// The loaded plugins and components, such as `component file://component_validate_password`.
+    /// The loaded plugins, such as `plugin connection_control`.
     pub extensions: BTreeSet<String>,
     /// The global variables that should be equal on all servers. Text is replaced by a checksum,
     /// because it may be a secret.
@@ -40,6 +40,8 @@ impl ServerConfiguration {
         let settings = self
             .customized
             .union(&primary.customized)
+            // A promotion copies the variables of components.
+            .filter(|name| !name.contains('.'))
             .filter_map(|name| {
                 let (own, theirs) = (self.settings.get(name)?, primary.settings.get(name)?);
                 (own != theirs).then(|| match is_checksum(own) || is_checksum(theirs) {
@@ -62,9 +64,7 @@ impl AdminSession {
     ) -> Result<ServerConfiguration, AdminSessionError> {
         let sql = "SELECT CONCAT('plugin ', PLUGIN_NAME) FROM information_schema.PLUGINS \
                    WHERE PLUGIN_LIBRARY IS NOT NULL AND PLUGIN_STATUS = 'ACTIVE'";
-        let mut extensions: BTreeSet<_> = self.names("list the plugins", sql).await?;
-        let sql = "SELECT CONCAT('component ', component_urn) FROM mysql.component";
-        extensions.extend(self.names("list the components", sql).await?);
+        let extensions: BTreeSet<_> = self.names("list the plugins", sql).await?;
         let sql = format!(
             "SELECT VARIABLE_NAME FROM performance_schema.variables_info \
              WHERE VARIABLE_SOURCE = 'DYNAMIC' AND SET_USER <> '{CONTROL_USER}'"

@@ -3,6 +3,7 @@
 //! with the other servers.
 
 mod account_hosts;
+pub(crate) mod inexact_tables;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -208,6 +209,7 @@ impl AdminSession {
     ) -> Result<Vec<PreflightFinding>, AdminSessionError> {
         let mut findings = self.startup_preflight(enforces_hosts).await?;
         findings.extend(self.check_primary_keys().await?);
+        findings.extend(self.check_inexact_tables().await?);
         findings.extend(self.check_character_set().await?);
         findings.extend(self.check_unlogged_programs().await?);
         findings.extend(self.check_external_tablespaces().await?);
@@ -250,6 +252,7 @@ impl AdminSession {
         let mut findings = conflicting_plugins(&self.active_plugins().await?);
         findings.extend(self.check_engines().await?);
         findings.extend(self.check_primary_keys().await?);
+        findings.extend(self.check_inexact_tables().await?);
         findings.extend(self.check_unlogged_programs().await?);
         let external = self.check_external_tablespaces().await?;
         findings.extend(external.map(|finding| PreflightFinding {
@@ -446,6 +449,19 @@ impl AdminSession {
         let advice = "add primary keys: without one, a replica may scan the entire table to find each \
              changed row";
         Ok(problem.map(|problem| PreflightFinding::new(Severity::Info, problem, advice)))
+    }
+
+    async fn check_inexact_tables(&mut self) -> Result<Vec<PreflightFinding>, AdminSessionError> {
+        let mut findings = Vec::new();
+        for (problem, advice, sql) in inexact_tables::INEXACT_TABLE_CHECKS {
+            let names = self
+                .query_name_list("check the tables' definitions", sql)
+                .await?;
+            findings.extend(names.map(|names| {
+                PreflightFinding::new(Severity::Warning, format!("{problem}: {names}"), advice)
+            }));
+        }
+        Ok(findings)
     }
 
     /// Warns about tablespaces outside the data directory. A clone recreates them at the same

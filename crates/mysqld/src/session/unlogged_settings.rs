@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 
 use quorate_mysql_wire::{Row, ServerError};
 use quorate_sql::TIME_ZONE_VARIABLE;
-use quorate_types::{Gtid, TimeZones};
+use quorate_types::Gtid;
 
 use crate::session::admin::{AdminSession, AdminSessionError, comma_list, quote};
 use crate::session::verify::TableName;
 use crate::settings::shared::SharedSettings;
 use crate::settings::unlogged::{
-    GLOBAL_SCOPED, SESSION_SCOPED, STOPWORD_SETTINGS, is_session_scoped, is_unlogged_setting,
+    GLOBAL_SCOPED, SESSION_SCOPED, STOPWORD_SETTINGS, is_session_scoped,
 };
 
 /// The boolean settings, which `SHOW VARIABLES` prints as `ON` or `OFF`, but `SELECT` returns as 1
@@ -87,7 +87,7 @@ impl AdminSession {
         &mut self,
         transactions: &[Gtid],
         source: TimeZoneSource,
-    ) -> Result<TimeZones, AdminSessionError> {
+    ) -> Result<BTreeMap<Gtid, String>, AdminSessionError> {
         let owned = self
             .global_variable("gtid_owned")
             .await?
@@ -97,7 +97,7 @@ impl AdminSession {
             .filter_map(|gtid| Some((find_owner(&owned, *gtid)?, *gtid)));
         let owners: BTreeMap<u32, Gtid> = owners.collect();
         if owners.is_empty() {
-            return Ok(TimeZones::new());
+            return Ok(BTreeMap::new());
         }
         let (table, name) = match source {
             TimeZoneSource::Session => ("variables_by_thread", "time_zone"),
@@ -128,35 +128,6 @@ impl AdminSession {
             .await
     }
 
-    /// Returns the applier's values of the unlogged session settings, or the global values if no
-    /// applier is running.
-    pub async fn applier_settings(&mut self) -> Result<SharedSettings, AdminSessionError> {
-        let mut all = self.read_global_values(&SESSION_SCOPED).await?;
-        // A worker may have a value from the binlog instead.
-        let coordinator = "NAME = 'thread/sql/replica_sql'";
-        all.extend(
-            self.read_thread_values(coordinator, &SESSION_SCOPED)
-                .await?,
-        );
-        Ok(all)
-    }
-
-    /// Returns whether the applier is running and uses the values in `settings`.
-    pub async fn applier_uses_settings(
-        &mut self,
-        settings: &SharedSettings,
-    ) -> Result<bool, AdminSessionError> {
-        let matches = |(name, value): (&String, &String)| {
-            settings.get(name).is_none_or(|wanted| wanted == value)
-        };
-        Ok(self
-            .read_global_values(&GLOBAL_SCOPED)
-            .await?
-            .iter()
-            .all(matches)
-            && self.applier_started_with(settings).await?)
-    }
-
     async fn applier_started_with(
         &mut self,
         settings: &SharedSettings,
@@ -170,75 +141,55 @@ impl AdminSession {
         Ok(!all.is_empty() && all.iter().all(matches))
     }
 
-    /// Makes the applier use the values in `settings`, and restarts it if necessary. `regular` holds
-    /// the server's regular values.
+    /// Gives the unlogged settings the values in `wanted`, and returns the current values of those for which the server
+    /// rejects that. With `is_applier_needed`, restarts the applier if it has cached other values.
     ///
-    /// Settings with global scope stay changed, and the caller must restore them. Those with
-    /// session scope are reset to `regular` as soon as the applier has started, so new client sessions
-    /// can inherit other values only briefly.
+    /// The global values of session settings return to `usual` once the applier has started, so new client sessions can
+    /// inherit other values only briefly.
     ///
     /// # Errors
-    /// If the server rejects a value, or the connection fails. The caller must then restore all
-    /// settings.
+    /// If the connection fails, or the applier cannot be restarted. The caller must then restore the settings.
     pub async fn set_applier_settings(
         &mut self,
-        settings: &SharedSettings,
-        regular: &SharedSettings,
-    ) -> Result<(), AdminSessionError> {
-        // The settings came from another node, so accept only known names.
-        for (name, value) in settings
+        wanted: &SharedSettings,
+        usual: &SharedSettings,
+        is_applier_needed: bool,
+    ) -> Result<SharedSettings, AdminSessionError> {
+        let stopwords = self.read_global_values(&STOPWORD_SETTINGS).await?;
+        let keeps_stopwords = stopwords
             .iter()
-            .filter(|(name, _)| is_unlogged_setting(name))
-        {
-            if !is_session_scoped(name) && regular.get(name) != Some(value) {
-                self.set_global(name, value).await?;
-            }
+            .all(|(name, value)| wanted.get(name) == Some(value));
+        let mut started = Ok(());
+        if is_applier_needed && !(keeps_stopwords && self.applier_started_with(wanted).await?) {
+            self.stop_applier().await?;
+            self.set_unlogged_globals(wanted).await?;
+            started = self.start_applier().await;
         }
-        if self.applier_started_with(settings).await? {
-            return Ok(());
-        }
-        self.stop_applier().await?;
-        let mut set_result = Ok(());
-        for (name, value) in settings.iter().filter(|(name, _)| is_session_scoped(name)) {
-            set_result = set_result.and(self.set_global(name, value).await);
-        }
-        // Restart the applier even if a setting was rejected.
-        let started = self.start_applier().await;
-        for (name, value) in regular.iter().filter(|(name, _)| is_session_scoped(name)) {
-            self.set_global(name, value).await?;
-        }
-        started.and(set_result)
+        let mut globals = usual.clone();
+        globals.extend(
+            wanted
+                .clone()
+                .into_iter()
+                .filter(|(name, _)| !is_session_scoped(name)),
+        );
+        let rejected = self.set_unlogged_globals(&globals).await?;
+        started.map(|()| rejected)
     }
 
-    /// Returns the global values of the session settings that choose full-text stopwords.
-    pub async fn stopword_settings(&mut self) -> Result<SharedSettings, AdminSessionError> {
-        self.read_global_values(&STOPWORD_SETTINGS).await
-    }
-
-    /// Gives the global stopword settings the values that they have in `wanted`. With `restart_applier`, a change also
-    /// restarts the applier, whose threads keep the values that they first used.
-    ///
-    /// # Errors
-    /// If the server rejects a value, or does not respond.
-    pub async fn set_stopword_settings(
+    async fn set_unlogged_globals(
         &mut self,
         wanted: &SharedSettings,
-        restart_applier: bool,
-    ) -> Result<(), AdminSessionError> {
-        let mut is_changed = false;
-        let mut result = Ok(());
-        for (name, value) in self.stopword_settings().await? {
-            if let Some(wanted) = wanted.get(&name).filter(|wanted| **wanted != value) {
-                let set = self.set_global(&name, wanted).await;
-                is_changed |= set.is_ok();
-                result = result.and(set);
+    ) -> Result<SharedSettings, AdminSessionError> {
+        let mut rejected = SharedSettings::new();
+        for (name, current) in self.new_session_settings().await? {
+            if let Some(value) = wanted.get(&name).filter(|value| **value != current) {
+                match self.set_global(&name, value).await {
+                    Err(error) if error.session_is_usable() => drop(rejected.insert(name, current)),
+                    result => result?,
+                }
             }
         }
-        if is_changed && restart_applier {
-            self.stop_applier().await?;
-            self.start_applier().await?;
-        }
-        result
+        Ok(rejected)
     }
 
     /// Returns whether the replication channel has `REQUIRE_ROW_FORMAT`, with which the applier

@@ -7,7 +7,6 @@ use quorate_types::{Gtid, GtidSet};
 use serde::{Deserialize, Serialize};
 
 use crate::settings::shared::{SharedSettings, is_shared_setting};
-use crate::settings::unlogged::is_session_scoped;
 
 /// The key under which the servers' system time zone is stored among the settings. No MySQL
 /// variable has this name.
@@ -18,9 +17,6 @@ pub const RESTORED_SETTINGS_FILE: &str = "quorate-settings.json";
 /// The maximum number of changes to keep. It is small because every node reports the entire
 /// history, and every archive file contains it.
 const CHANGES_MAX: usize = 100;
-/// How long a replica's applier may keep using an earlier value of a setting, in microseconds. It exceeds the duration of
-/// a node's temporary override.
-const SETTLE_US: u64 = 15_000_000;
 
 /// The settings that can only be set at startup, with MySQL's defaults. Full-text indexes depend on
 /// them.
@@ -194,20 +190,18 @@ impl SettingsHistory {
         self.now = current;
     }
 
-    /// Records the settings of one statement that differ from the server's global values (`global`),
-    /// from the last recorded ones, or from a value that appliers may still use. Returns whether there are any.
+    /// Records the settings of one statement that differ from the server's global values (`global`)
+    /// or from the last recorded ones.
     pub fn record_statement(
         &mut self,
         (gtid, at_us): (Gtid, u64),
         mut settings: SharedSettings,
         global: &SharedSettings,
-    ) -> bool {
+    ) {
         settings.retain(|name, value| {
             let differs_from =
                 |others: &SharedSettings| others.get(name).is_some_and(|o| o != value);
-            differs_from(global)
-                || differs_from(&self.now)
-                || self.had_other_value(name, value, at_us)
+            differs_from(global) || differs_from(&self.now)
         });
         let has_settings = !settings.is_empty();
         let gtid = gtid.to_string();
@@ -219,21 +213,30 @@ impl SettingsHistory {
                 settings,
             }]);
         }
-        has_settings
     }
 
-    /// Returns whether the session setting `name` had another value than `value` shortly before `at_us`. The replicas learn
-    /// of such values by several paths and in no fixed order, so the statement cannot rely on their defaults.
-    fn had_other_value(&self, name: &str, value: &str, at_us: u64) -> bool {
-        let is_recent = |then_us: u64| at_us.abs_diff(then_us) < SETTLE_US;
-        let is_changed =
-            |change: &GlobalVariableChange| change.name == name && is_recent(change.at_us);
-        let is_other = |statement: &StatementSessionVariables| {
-            let other = statement.settings.get(name);
-            other.is_some_and(|other| other != value) && is_recent(statement.at_us)
-        };
-        is_session_scoped(name)
-            && (self.changes.iter().any(is_changed) || self.statements.iter().any(is_other))
+    /// Returns the global values that were recorded when the primary executed `gtid`.
+    #[must_use]
+    pub fn globals_at(&self, gtid: Gtid) -> SharedSettings {
+        self.with_undone(|change| self.changes[change].position().executed.contains(gtid))
+    }
+
+    /// Records the settings of an accepted statement that differ from the global values of its time, unless they are known.
+    pub fn record_logged(&mut self, (gtid, at_us): (Gtid, u64), mut settings: SharedSettings) {
+        let global = self.globals_at(gtid);
+        settings.retain(|name, value| global.get(name).is_some_and(|usual| usual != value));
+        let known = self.statement_settings().remove(&gtid).unwrap_or_default();
+        if settings
+            .iter()
+            .any(|(name, value)| known.get(name) != Some(value))
+        {
+            let gtid = gtid.to_string();
+            self.add_statements([StatementSessionVariables {
+                at_us,
+                gtid,
+                settings,
+            }]);
+        }
     }
 
     /// Merges statement settings, for example from another node. Drops the oldest entries beyond
@@ -393,32 +396,32 @@ mod tests {
         let twice = [history.clone(), history.clone()];
         assert_eq!(SettingsHistory::merge(twice), history);
         // Statement 3 was never accepted, and another statement reuses its GTID.
-        history.record_statement((gtid(3), 2 * SETTLE_US), global.clone(), &global);
+        history.record_statement((gtid(3), 6), global.clone(), &global);
         assert_eq!(of(&history), all[1..]);
         for number in 10..300 {
-            history.record_statement((gtid(number), 2 * SETTLE_US + number), own.clone(), &global);
+            history.record_statement((gtid(number), number), own.clone(), &global);
         }
         assert_eq!(history.statements.len(), CHANGES_MAX);
         assert!(history.statement_settings().contains_key(&gtid(299)));
     }
 
     #[test]
-    fn statement_names_its_value_until_appliers_have_settled() {
+    fn logged_statement_is_compared_with_the_globals_of_its_time() {
         let week = |value| settings(&[("default_week_format", value)]);
         let mut history = SettingsHistory::default();
         history.record(week("0"), &set("1"), |_| 0);
-        let needs_entry = |history: &mut SettingsHistory, at_us: u64, value| {
-            history.record_statement((gtid(at_us), at_us), week(value), &week(value))
-        };
-        assert!(!needs_entry(&mut history, 1, "0"));
-        // The global value changes and returns between two samples.
-        assert!(needs_entry(&mut history, 2, "3"));
-        assert!(needs_entry(&mut history, SETTLE_US, "0"));
-        assert!(!needs_entry(&mut history, SETTLE_US + 2, "0"));
-
-        history.record(week("3"), &set("1-2"), |_| 3 * SETTLE_US);
-        assert!(needs_entry(&mut history, 3 * SETTLE_US + 1, "3"));
-        assert!(!needs_entry(&mut history, 4 * SETTLE_US, "3"));
+        history.record(week("3"), &set("1-3"), |_| 1);
+        for (number, value) in [(2, "0"), (3, "3"), (3, "3"), (4, "3"), (5, "0")] {
+            history.record_logged(
+                (gtid(number), 2 + history.statements.len() as u64),
+                week(value),
+            );
+        }
+        assert_eq!(
+            history.statement_settings(),
+            [(gtid(3), week("3")), (gtid(5), week("0"))].into()
+        );
+        assert_eq!(history.statements.len(), 2);
     }
 
     #[test]

@@ -46,5 +46,5 @@ pub fn affects_expressions(name: &str) -> bool {
 /// in the binlog.
 #[must_use]
 pub fn is_unlogged_setting(name: &str) -> bool {
-    is_session_scoped(name) || GLOBAL_SCOPED.contains(&name)
+    is_session_scoped(name) || GLOBAL_SCOPED.contains(&name) || STOPWORD_SETTINGS.contains(&name)
 }

@@ -28,6 +28,7 @@ use crate::api::backup::BackupService;
 use crate::api::export::{BinlogExporter, ExportStreamItem};
 use crate::api::installation::{self, InstallationStream};
 use crate::api::server_check::check_server;
+use crate::api::statements::StatementsService;
 use crate::api::template;
 use crate::api::{keep_data, restart, settings};
 use crate::core::context::NodeContext;
@@ -49,7 +50,6 @@ use crate::password_cache::LocalAccountLookup;
 use crate::rpc::{
     RpcResult, forwarding_error, invalid, require_node_caller, require_same_cluster, unavailable,
 };
-use crate::settings::statement_settings::StatementsService;
 use crate::verify::{ChecksumResult, ConsistencyChecker, VerifyResult};
 use crate::view::own::LocalNodeStatusBuilder;
 use crate::view::shared_history;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quorate_mysqld::{AdminSession, AdminSessionError, RetainDatadirError};
-use quorate_types::{Command, Epoch, LogIndex, LogReadError, NodeId, TimeZones};
+use quorate_types::{Command, Epoch, LogIndex, LogReadError, NodeId, TransactionSettings};
 
 /// The hooks of the jobs.
 pub(crate) struct JobHooks {
@@ -29,8 +29,8 @@ pub(crate) trait ProposalHook: Send + Sync {
 /// drop it.
 #[tonic::async_trait]
 pub(crate) trait ProposalObserver: Send + Sync {
-    /// Returns the time zones to store beside the events.
-    async fn before_proposal(&self, command: &Command) -> TimeZones;
+    /// Returns the settings to store beside the events.
+    async fn before_proposal(&self, command: &Command) -> TransactionSettings;
 }
 
 /// The ways in which a server that replays the log could get different results than the other servers did.

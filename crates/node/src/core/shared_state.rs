@@ -25,7 +25,7 @@ use quorate_role::{MysqldLifecycleState, ReplicationRoleStateMachine};
 use quorate_types::{GtidSet, LogRetention, RaftLogStats, Role, ServiceHealth, Uuid};
 use tokio::sync::{Notify, watch};
 
-use self::applier_barrier::PendingApplierSettingsChange;
+use self::applier_barrier::ApplierSettings;
 use self::data_disk::DataDiskState;
 use self::data_marks::DataMarkStore;
 use self::feed_pause::FeedPauses;
@@ -122,8 +122,7 @@ pub(crate) struct NodeStatusChannels {
     pub(crate) data_marks: DataMarkStore,
     /// Serializes writes to the files that persist some of these values.
     pub(crate) state_file_lock: Mutex<()>,
-    /// The pending applier barrier: the settings that the applier needs before the feed continues.
-    pub(crate) applier_barrier: watch::Sender<Option<PendingApplierSettingsChange>>,
+    pub(crate) applier_settings: watch::Sender<ApplierSettings>,
     /// The MySQL settings that all servers of the cluster share, as reported to other nodes.
     pub(crate) settings: watch::Sender<Arc<SharedSettings>>,
     /// The history of the primary's MySQL settings, for backups and archives.
@@ -170,7 +169,7 @@ impl NodeStatusChannels {
             pending_checks: watch::Sender::default(),
             data_marks: DataMarkStore::default(),
             state_file_lock: Mutex::default(),
-            applier_barrier: watch::Sender::default(),
+            applier_settings: watch::Sender::default(),
             settings: watch::Sender::default(),
             settings_history: watch::Sender::default(),
         }

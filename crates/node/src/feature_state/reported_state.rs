@@ -6,8 +6,8 @@ mod protobuf;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_mysqld::{SettingsHistory, SharedSettings};
-use quorate_types::{Gtid, NodeId};
+use quorate_mysqld::SettingsHistory;
+use quorate_types::NodeId;
 use quorate_wire::v1::{DataMarks, ExecuteWithRequest, NodeStatusReply};
 
 use crate::core::shared_state::pending_checks::{
@@ -63,25 +63,8 @@ impl ReportedState {
     }
 }
 
-/// Builds the primary's request to execute the statements after `previous` with `defaults`.
-pub(crate) fn execute_with_request(
-    defaults: &SharedSettings,
-    history: &SettingsHistory,
-    previous: Option<Gtid>,
-) -> ExecuteWithRequest {
-    ExecuteWithRequest {
-        settings: defaults.clone().into_iter().collect(),
-        after: previous.map(|gtid| gtid.to_string()).unwrap_or_default(),
-        history: Some(protobuf::encode_history(history)),
-    }
-}
-
-/// Removes the history from the primary's request, so that its settings map holds only settings.
-pub(crate) fn take_history(request: &mut ExecuteWithRequest) -> Option<SettingsHistory> {
-    request
-        .settings
-        .retain(|name, _| !DUPLICATE_KEYS.contains(&name.as_str()));
-    request.history.take().map(protobuf::decode_history)
+pub(crate) fn history_of(request: ExecuteWithRequest) -> Option<SettingsHistory> {
+    request.history.map(protobuf::decode_history)
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Finds what would change unnoticed in a failover or a restart: plugins, components and settings
+//! Finds what would change unnoticed in a failover or a restart: plugins and settings
 //! that differ from the primary's, edits of the config file, and `SET PERSIST`.
 
 use std::time::Duration;

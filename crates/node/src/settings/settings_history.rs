@@ -77,24 +77,37 @@ pub(super) async fn record_changes(
     Ok(())
 }
 
-/// Records that the primary executed `statement` with `settings`, while a new session would have
-/// `defaults`. Returns whether the statement needs an applier barrier. The other nodes must then receive the history before
-/// the statement can be accepted.
+/// Records that the primary executed `statement` with `settings`, while a new session would have `defaults`.
 pub(super) fn record_statement(
     context: &Arc<NodeContext>,
     statement: Gtid,
     settings: &SharedSettings,
     defaults: &SharedSettings,
-) -> bool {
-    let at_us = context.clock.wall_ms() * 1000;
+) {
+    update(context, |history, now_us| {
+        history.record_statement((statement, now_us), settings.clone(), defaults)
+    });
+}
+
+/// Records the settings that the log has for `statement`. The primary may fail before it publishes its history.
+pub(super) fn record_logged(
+    context: &Arc<NodeContext>,
+    statement: Gtid,
+    settings: &SharedSettings,
+) {
+    update(context, |history, now_us| {
+        history.record_logged((statement, now_us), settings.clone())
+    });
+}
+
+fn update(context: &Arc<NodeContext>, change: impl FnOnce(&mut SettingsHistory, u64)) {
     let mut history = SettingsHistory::clone(&context.shared.settings_history.borrow());
-    let needs_barrier = history.record_statement((statement, at_us), settings.clone(), defaults);
+    change(&mut history, context.clock.wall_ms() * 1000);
     store(context, history);
-    needs_barrier
 }
 
 /// Publishes `history`, and saves it to disk if it changed.
-pub(super) fn store(context: &Arc<NodeContext>, mut history: SettingsHistory) {
+pub(crate) fn store(context: &Arc<NodeContext>, mut history: SettingsHistory) {
     let current = &context.shared.settings_history;
     let is_new = current.send_if_modified(|current| {
         // The incoming history may be older than a statement that was already recorded, so keep

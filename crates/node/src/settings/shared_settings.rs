@@ -7,7 +7,6 @@
 mod applier_barrier;
 mod cluster_settings;
 mod diff;
-mod temporary_override;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,23 +14,22 @@ use std::time::Duration;
 
 use quorate_mysqld::{
     AdminSession, AdminSessionError, Host, SharedSettings, TIME_ZONE_KEY, is_recorded_setting,
-    is_shareable_setting,
+    is_shareable_setting, is_unlogged_setting, setting_for_apply_error,
 };
 use quorate_net::Net;
 use quorate_role::MysqldLifecycleState;
 use quorate_types::error_chain;
-use tokio::sync::{Mutex, mpsc};
+use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use self::applier_barrier::BarrierExecutor;
+use self::applier_barrier::{BarrierExecutor, NO_WAIT_S};
 use self::cluster_settings::ClusterSettings;
-use self::diff::SettingsDiff;
-pub(crate) use self::temporary_override::{OverrideRequest, SettingsOverrideHandle};
-use self::temporary_override::{QueuedOverride, SettingsOverrideError, TemporaryOverride};
+use self::diff::{SettingsDiff, differing};
 use crate::core::context::NodeContext;
 use crate::core::server::connection_limit::RESERVED_CONNECTIONS;
 use crate::core::server::state::{MysqldProcessAndSessions, is_same_process};
 use crate::core::server::{ManagedServer, SERVER_RESPONSE_TIMEOUT};
+use crate::core::shared_state::applier_barrier::ApplierSettings;
 use crate::core::shared_state::warnings::WarningKind;
 use crate::feature_state::FeatureState;
 use crate::settings::settings_history;
@@ -67,7 +65,6 @@ struct ProcessSettings {
     last_seen: SharedSettings,
     /// Settings that were changed on the server, and whose old values the applier may still use.
     stale_in_applier: BTreeSet<String>,
-    temporary: TemporaryOverride,
     barrier: BarrierExecutor,
 }
 
@@ -98,12 +95,7 @@ impl ProcessSettings {
     /// Returns the shared settings among the global `variables`, without the overrides for a
     /// statement, which are not changes by an operator.
     fn own_settings(&self, variables: &SharedSettings) -> SharedSettings {
-        let overridden = self
-            .temporary
-            .original()
-            .iter()
-            .chain(self.barrier.saved_stopwords());
-        let mut variables: SharedSettings = (variables.iter().chain(overridden))
+        let mut variables: SharedSettings = (variables.iter().chain(&self.barrier.saved))
             .filter(|(name, _)| is_shareable_setting(name))
             .map(|(name, value)| (name.clone(), value.clone()))
             .collect();
@@ -120,7 +112,7 @@ impl<N: Net, H: Host> SettingsSynchronizer<N, H> {
         server: &Arc<ManagedServer<N, H>>,
         job_lock: Arc<Mutex<MysqldProcessAndSessions<N, H>>>,
         tasks: &mut BackgroundTasks,
-    ) -> SettingsOverrideHandle {
+    ) {
         settings_history::load(context);
         let synchronizer = Self {
             context: context.clone(),
@@ -131,24 +123,25 @@ impl<N: Net, H: Host> SettingsSynchronizer<N, H> {
             process: ProcessSettings::default(),
             logged: BTreeSet::new(),
         };
-        let (handle, requests) = SettingsOverrideHandle::channel();
-        tasks.spawn(synchronizer.run(requests));
-        handle
+        tasks.spawn(synchronizer.run());
     }
 
-    async fn run(mut self, mut requests: mpsc::Receiver<QueuedOverride>) {
+    async fn run(mut self) {
         let mut running = self.server.running.subscribe();
-        let mut barrier = self.context.shared.applier_barrier.subscribe();
+        let applier = self.context.shared.applier_settings.clone();
+        let mut barrier = applier.subscribe();
         let mut session: Option<AdminSession> = None;
         let mut process: Option<Arc<H::Process>> = None;
         loop {
-            let at_barrier = barrier.borrow_and_update().is_some();
-            let request = tokio::select! {
-                () = self.context.clock.sleep_aligned(if at_barrier { BARRIER_POLL_INTERVAL } else { POLL_INTERVAL }) => None,
-                Ok(()) = running.changed() => None,
-                Ok(()) = barrier.changed() => None,
-                Some(request) = requests.recv() => Some(request),
+            let is_awaited = {
+                let state = barrier.borrow_and_update();
+                state.barrier.is_some() || state.usual.is_none() && session.is_some()
             };
+            tokio::select! {
+                () = self.context.clock.sleep_aligned(if is_awaited { BARRIER_POLL_INTERVAL } else { POLL_INTERVAL }) => {}
+                Ok(()) = running.changed() => {}
+                Ok(()) = barrier.changed() => {}
+            }
             let ready = running
                 .borrow_and_update()
                 .as_ref()
@@ -156,6 +149,7 @@ impl<N: Net, H: Host> SettingsSynchronizer<N, H> {
                 .map(|now| (now.process.clone(), now.initial_settings.clone()));
             let Some((current, initial_settings)) = ready else {
                 (process, session) = (None, None);
+                applier.send_if_modified(|state| state.usual.take().is_some());
                 continue;
             };
             if !is_same_process(process.as_ref(), Some(&current)) {
@@ -170,76 +164,50 @@ impl<N: Net, H: Host> SettingsSynchronizer<N, H> {
                     ..ProcessSettings::default()
                 };
                 (process, session) = (Some(current.clone()), None);
+                applier.send_modify(|state| {
+                    *state = ApplierSettings {
+                        barrier: state.barrier.take(),
+                        ..ApplierSettings::default()
+                    }
+                });
             }
             session = self.server.reuse_or_connect(session).await.ok();
             let Some(conn) = &mut session else { continue };
-            let is_usable = match request {
-                Some(request) => self.serve_override(conn, request).await,
-                None => {
-                    let limit = match self.context.shared.applier_barrier.borrow().is_some() {
-                        true => BARRIER_STEP_TIMEOUT,
-                        false => SERVER_RESPONSE_TIMEOUT,
-                    };
-                    // The check may hold the job lock, which the repair of a hung server needs.
-                    let mut unresponsive = self.context.shared.unresponsive.subscribe();
-                    let hangs = async {
-                        tokio::time::sleep(SERVER_RESPONSE_TIMEOUT).await;
-                        drop(unresponsive.wait_for(|unresponsive| *unresponsive).await);
-                    };
-                    tokio::select! {
-                        biased;
-                        result = timeout(limit, self.check_settings(conn)) => matches!(result, Ok(Ok(()))),
-                        () = hangs => false,
-                    }
-                }
+            let limit = match applier.borrow().barrier.is_some() {
+                true => BARRIER_STEP_TIMEOUT,
+                false => SERVER_RESPONSE_TIMEOUT,
+            };
+            // The check may hold the job lock, which the repair of a hung server needs.
+            let mut unresponsive = self.context.shared.unresponsive.subscribe();
+            let hangs = async {
+                tokio::time::sleep(SERVER_RESPONSE_TIMEOUT).await;
+                drop(unresponsive.wait_for(|unresponsive| *unresponsive).await);
+            };
+            let is_usable = tokio::select! {
+                biased;
+                result = timeout(limit, self.check_settings(conn)) => matches!(result, Ok(Ok(()))),
+                () = hangs => false,
             };
             session = session.filter(|_| is_usable);
         }
     }
 
-    /// Handles an override request and sends the response. Returns whether `session` is still
-    /// usable.
-    async fn serve_override(&mut self, session: &mut AdminSession, queued: QueuedOverride) -> bool {
-        let QueuedOverride { mut request, reply } = queued;
-        // Record the history now, so that backups and archives have it if the primary fails right
-        // after the statement.
-        if let Some(history) = request.history.take() {
-            settings_history::store(&self.context, history);
-        }
-        let result = self.override_settings(session, &request);
-        let result = timeout(SERVER_RESPONSE_TIMEOUT, result).await;
-        let result = result.unwrap_or(Err(SettingsOverrideError::Timeout));
-        let is_usable = match &result {
-            Err(SettingsOverrideError::Timeout) => false,
-            Err(SettingsOverrideError::Server(error)) => error.session_is_usable(),
-            _ => true,
-        };
-        // The requester may have stopped waiting.
-        let _ = reply.send(result);
-        is_usable
+    /// Tells the feed which values the applier has outside barriers.
+    fn publish_usual(&self, mut local: SharedSettings) {
+        local.retain(|name, _| is_unlogged_setting(name));
+        let shared = &self.context.shared.applier_settings;
+        shared.send_if_modified(|state| state.usual.replace(local.clone()) != Some(local));
     }
 
-    async fn override_settings(
-        &mut self,
-        session: &mut AdminSession,
-        request: &OverrideRequest,
-    ) -> Result<(), SettingsOverrideError> {
-        let Ok(_between_jobs) = self.job_lock.try_lock() else {
-            return Err(SettingsOverrideError::RoleChanging);
-        };
-        if self.context.phase() != MysqldLifecycleState::Replica {
-            return Err(SettingsOverrideError::NotReplica);
-        }
-        if let Some(defaults) = self.process.barrier.applier_defaults() {
-            let is_same = diff::differing(defaults, &request.settings).is_empty();
-            return is_same
-                .then_some(())
-                .ok_or(SettingsOverrideError::OtherStatement);
-        }
-        let (temporary, barrier) = (&mut self.process.temporary, &mut self.process.barrier);
-        temporary
-            .apply(&self.context, session, request, &mut barrier.overridden)
-            .await
+    /// Stops the feed at its next statement. Returns whether the usual values may change, because the server has executed
+    /// the statements that rely on them, or one has failed for want of a setting.
+    async fn withdraw_usual(&self, session: &mut AdminSession) -> Result<bool, AdminSessionError> {
+        let shared = &self.context.shared.applier_settings;
+        shared.send_if_modified(|state| state.usual.take().is_some());
+        let sent = shared.borrow().sent.clone();
+        Ok(session.wait_for_gtids(&sent, NO_WAIT_S).await?
+            || setting_for_apply_error(session.replication_status().await?.apply_error_code)
+                .is_some())
     }
 
     async fn check_settings(
@@ -251,16 +219,11 @@ impl<N: Net, H: Host> SettingsSynchronizer<N, H> {
         barrier
             .poll(context, &*self.job_lock, session, stale)
             .await?;
+        let kept = std::mem::take(&mut barrier.kept);
+        process.last_seen.extend(kept.clone());
+        self.cluster.extend(kept);
         let phase = context.phase();
         let is_replica = phase == MysqldLifecycleState::Replica;
-        let temporary = &mut process.temporary;
-        if temporary.has_expired(context, session, is_replica).await? {
-            if is_replica {
-                self.cluster.update_from_primary();
-            }
-            let cluster = self.cluster.get();
-            stale.extend(temporary.end(session, &cluster, is_replica).await?);
-        }
         let sharing = FeatureState::of(context)
             .sharing_requests
             .send_replace(Default::default());
@@ -287,11 +250,16 @@ impl<N: Net, H: Host> SettingsSynchronizer<N, H> {
             MysqldLifecycleState::Promoting { .. } => {
                 if let Some((name, value)) = self.cluster.infer_from_applier_error(session).await? {
                     session.set_global(name, value).await?;
+                    local.insert(name.to_owned(), value.to_owned());
                 }
+                self.publish_usual(local);
                 return Ok(());
             }
             // The server's role is changing, so wait for the job to finish.
-            _ => return Ok(()),
+            _ => {
+                self.publish_usual(local);
+                return Ok(());
+            }
         };
         if missing.is_empty() {
             self.report_unapplied(None);
@@ -301,8 +269,35 @@ impl<N: Net, H: Host> SettingsSynchronizer<N, H> {
         {
             self.change_zone(&zone, other, is_replica).await;
         }
-        if !missing.is_empty() || !self.process.stale_in_applier.is_empty() {
+        self.converge(session, local, missing, is_replica).await
+    }
+
+    /// Applies the `missing` settings to a server that has `local`, unless a statement still needs the present ones.
+    async fn converge(
+        &mut self,
+        session: &mut AdminSession,
+        mut local: SharedSettings,
+        missing: SharedSettings,
+        is_replica: bool,
+    ) -> Result<(), AdminSessionError> {
+        // The applier may have cached the previous value of a setting that an operator has changed on this server.
+        let changed = differing(&local, &self.process.last_seen).into_keys();
+        let stale = &mut self.process.stale_in_applier;
+        stale.extend(changed.filter(|name| is_replica && is_unlogged_setting(name)));
+        let changes_usual = missing
+            .keys()
+            .chain(&*stale)
+            .any(|name| is_unlogged_setting(name));
+        // A barrier restores the usual values that it has saved, and a restart would lose the statement's own.
+        let at_barrier = !self.process.barrier.saved.is_empty();
+        let must_wait =
+            is_replica && !at_barrier && changes_usual && !self.withdraw_usual(session).await?;
+        let has_work = !missing.is_empty() || !self.process.stale_in_applier.is_empty();
+        if has_work && !must_wait && !(is_replica && at_barrier) {
             local.extend(self.apply_missing(session, missing, is_replica).await?);
+        }
+        if !must_wait {
+            self.publish_usual(local.clone());
         }
         self.process.last_seen = local;
         Ok(())
@@ -368,10 +363,7 @@ impl<N: Net, H: Host> SettingsSynchronizer<N, H> {
         // Exclude jobs: a promotion reverts some of these settings, and needs the applier.
         let between_jobs = is_replica.then(|| self.job_lock.try_lock());
         let role_changed = self.context.phase() != MysqldLifecycleState::Replica;
-        // Do not restart the applier at a barrier, or it would lose the statement's session
-        // settings.
-        let at_barrier = self.process.barrier.applier_defaults().is_some();
-        if is_replica && (role_changed || at_barrier) || matches!(between_jobs, Some(Err(_))) {
+        if is_replica && role_changed || matches!(between_jobs, Some(Err(_))) {
             return Ok(applied);
         }
         let stale = &mut self.process.stale_in_applier;

@@ -1,11 +1,12 @@
 //! Reads the time zones of the primary's sessions while their commits wait (protocol 4.11).
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_mysqld::{AdminSession, Host, TimeZoneSource};
 use quorate_net::Net;
-use quorate_types::{Gtid, TimeZones};
+use quorate_types::Gtid;
 use tokio::runtime::Handle;
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
@@ -42,7 +43,7 @@ impl<N: Net, H: Host> TimeZoneReader<N, H> {
     }
 
     /// Returns the zones of `transactions`, as far as the server reports them in time.
-    pub(crate) async fn read(&self, transactions: Vec<Gtid>) -> TimeZones {
+    pub(crate) async fn read(&self, transactions: Vec<Gtid>) -> BTreeMap<Gtid, String> {
         let mut exact = self.query(TimeZoneSource::Session, transactions.clone());
         let mut zones = result_within(FIRST_WAIT, &mut exact).await;
         if zones.len() < transactions.len() {
@@ -62,7 +63,7 @@ impl<N: Net, H: Host> TimeZoneReader<N, H> {
         &self,
         source: TimeZoneSource,
         transactions: Vec<Gtid>,
-    ) -> Option<JoinHandle<TimeZones>> {
+    ) -> Option<JoinHandle<BTreeMap<Gtid, String>>> {
         let mut cached = self.sessions[source as usize]
             .clone()
             .try_lock_owned()
@@ -91,12 +92,15 @@ impl<N: Net, H: Host> TimeZoneReader<N, H> {
 }
 
 /// Takes the result of `task` if it ends within `limit`.
-async fn result_within(limit: Duration, task: &mut Option<JoinHandle<TimeZones>>) -> TimeZones {
+async fn result_within(
+    limit: Duration,
+    task: &mut Option<JoinHandle<BTreeMap<Gtid, String>>>,
+) -> BTreeMap<Gtid, String> {
     let Some(running) = task else {
-        return TimeZones::new();
+        return BTreeMap::new();
     };
     let Ok(result) = timeout(limit, running).await else {
-        return TimeZones::new();
+        return BTreeMap::new();
     };
     *task = None;
     result.unwrap_or_default()

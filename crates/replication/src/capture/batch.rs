@@ -58,7 +58,7 @@ impl ProposalBatcher {
                 proposals.push(TransactionBatchProposal {
                     bytes: captured.bytes.len(),
                     command: Command::Fragment(Fragment {
-                        time_zone: None,
+                        settings: quorate_types::WriterSettings::new(),
                         epoch: self.epoch,
                         number,
                         gtid: captured.gtid,
@@ -102,7 +102,7 @@ impl ProposalBatcher {
         }
         proposals.push(TransactionBatchProposal {
             command: Command::Transactions(TransactionBatch {
-                time_zones: quorate_types::TimeZones::new(),
+                settings: quorate_types::TransactionSettings::new(),
                 epoch: self.epoch,
                 first_number: number,
                 source: captured.source,

@@ -11,7 +11,7 @@ use quorate_binlog::{
 use quorate_mysql_wire::{PacketError, PacketReader, ServerError};
 use quorate_types::{
     AcceptedEntry, AcceptedTransaction, Gtid, GtidSet, LogReadError, ReadIndexError, Rule,
-    TransactionFragmentCursor,
+    TransactionFragmentCursor, WRITER_TIME_ZONE,
 };
 use tokio::time::{Instant, sleep, timeout};
 
@@ -260,9 +260,10 @@ impl<L: CommittedLog> ConsumerBinlogDump<L> {
                 AcceptedTransaction::Complete(complete) => &complete.events,
                 AcceptedTransaction::Fragmented(_) => &[],
             };
+            let settings = entry.settings.get(&gtid);
             let callback = self.before_transaction.as_ref();
-            if let Some(wait) =
-                callback.and_then(|callback| callback(gtid, &self.request.executed, events))
+            if let Some(wait) = callback
+                .and_then(|callback| callback(gtid, &self.request.executed, events, settings))
             {
                 self.flush_and_wait(wait).await?;
             }
@@ -274,7 +275,9 @@ impl<L: CommittedLog> ConsumerBinlogDump<L> {
             self.sink
                 .enter_file(entry.epoch, &entry.source, position)
                 .await?;
-            let zone = entry.time_zones.get(&gtid).map(String::as_str);
+            let zone = settings
+                .and_then(|all| all.get(WRITER_TIME_ZONE))
+                .map(String::as_str);
             self.send_transaction(transaction, zone).await?;
             self.sink.end_transaction()?;
             self.request.executed.insert(gtid);

@@ -101,7 +101,7 @@ fn batch() -> impl Strategy<Value = TransactionBatch> {
     let transactions = prop::collection::vec(transaction(), 0..5);
     (epoch(), any::<u64>(), source(), transactions).prop_map(
         |(epoch, first_number, source, transactions)| TransactionBatch {
-            time_zones: quorate_types::TimeZones::new(),
+            settings: quorate_types::TransactionSettings::new(),
             epoch,
             first_number,
             source,
@@ -121,7 +121,7 @@ fn fragment() -> impl Strategy<Value = Fragment> {
     let head = (epoch(), any::<u64>(), gtid(), any::<u32>());
     (head, end, source(), bytes(300)).prop_map(
         |((epoch, number, gtid, part), end, source, bytes)| Fragment {
-            time_zone: None,
+            settings: quorate_types::WriterSettings::new(),
             epoch,
             number,
             gtid,
@@ -326,14 +326,14 @@ fn sample(kind: &str) -> Command {
             upto: LogIndex(299),
         },
         "transactions" => Command::Transactions(TransactionBatch {
-            time_zones: quorate_types::TimeZones::new(),
+            settings: quorate_types::TransactionSettings::new(),
             epoch,
             first_number: 11,
             source,
             transactions: vec![transaction("8", b"first"), transaction("blue:4", b"second")],
         }),
         "fragment" => Command::Fragment(Fragment {
-            time_zone: None,
+            settings: quorate_types::WriterSettings::new(),
             epoch,
             number: 13,
             gtid: gtid("9"),

@@ -120,9 +120,9 @@ pub struct Transaction {
     /// The binlog events as the primary wrote them, starting with the GTID event.
     #[prost(bytes = "bytes", tag = "3")]
     pub events: ::prost::bytes::Bytes,
-    /// The time zone of the writer's session, if a replica needs it and `events` lacks it.
-    #[prost(string, tag = "4")]
-    pub time_zone: ::prost::alloc::string::String,
+    /// The variables of the writer's session that a replica needs and `events` does not record, each as `name=value`.
+    #[prost(string, repeated, tag = "4")]
+    pub settings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// One fragment of a transaction that is too large for a single log entry.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -146,8 +146,8 @@ pub struct Fragment {
     #[prost(bytes = "bytes", tag = "7")]
     pub bytes: ::prost::bytes::Bytes,
     /// As in `Transaction`. Set only on the last fragment.
-    #[prost(string, tag = "8")]
-    pub time_zone: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "8")]
+    pub settings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The length and checksums that the fragments of a transaction must match when they are joined.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -8865,8 +8865,7 @@ pub mod statements_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Temporarily makes this node's applier execute the next statements with the given settings. A
-        /// node refuses while its server is lagging. Older nodes do not implement this method.
+        /// Sent only by a primary of release 0.5.0, before a statement. A node reads only `history`.
         pub async fn execute_with(
             &mut self,
             request: impl tonic::IntoRequest<super::ExecuteWithRequest>,
@@ -8930,8 +8929,7 @@ pub mod statements_server {
     /// Generated trait containing gRPC methods that should be implemented for use with StatementsServer.
     #[async_trait]
     pub trait Statements: std::marker::Send + std::marker::Sync + 'static {
-        /// Temporarily makes this node's applier execute the next statements with the given settings. A
-        /// node refuses while its server is lagging. Older nodes do not implement this method.
+        /// Sent only by a primary of release 0.5.0, before a statement. A node reads only `history`.
         async fn execute_with(
             &self,
             request: tonic::Request<super::ExecuteWithRequest>,

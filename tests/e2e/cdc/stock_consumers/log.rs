@@ -79,7 +79,7 @@ impl Propose for InMemoryLog {
         shared.accepted = Arc::new(accepted);
         let count = transactions.len() as u32;
         let entry = AcceptedEntry {
-            time_zones: quorate_types::TimeZones::new(),
+            settings: quorate_types::TransactionSettings::new(),
             index,
             epoch,
             source,

@@ -545,7 +545,7 @@ pub(crate) fn gtid(sequence: u64) -> Gtid {
 /// its transaction number.
 pub(crate) fn transactions(epoch: Epoch, first_number: u64, count: u64, bytes: usize) -> Command {
     Command::Transactions(TransactionBatch {
-        time_zones: quorate_types::TimeZones::new(),
+        settings: quorate_types::TransactionSettings::new(),
         epoch,
         first_number,
         source: BinlogSource {

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use quorate_mysqld::{AdminSession, Host, with_replica_overrides};
+use quorate_mysqld::{AdminSession, Host, is_unlogged_setting, with_replica_overrides};
 use quorate_net::Net;
 use quorate_types::{GtidSet, Rule};
 use tokio::time::timeout;
@@ -117,7 +117,9 @@ impl<N: Net, H: Host> JobRunner<N, H> {
                 session.disable_semi_sync_source().await?;
             }
             ensure_all_accepted(&session.gtid_executed().await?, &accepted)?;
-            let settings = with_replica_overrides(&self.context.shared.settings.borrow());
+            let mut settings = with_replica_overrides(&self.context.shared.settings.borrow());
+            // The feed relies on the present values of these, so they change only between its statements.
+            settings.retain(|name, _| !is_unlogged_setting(name));
             session.apply_shared_settings(&settings).await?;
             Ok::<_, JobError>(self.server.start_replication(session).await?)
         };

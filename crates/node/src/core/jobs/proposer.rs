@@ -20,10 +20,12 @@ pub(super) struct RaftProposalSubmitter {
 
 impl Propose for RaftProposalSubmitter {
     async fn propose(&self, mut command: Command) -> oneshot::Receiver<ProposalOutcome> {
-        let mut zones = self.observer.before_proposal(&command).await;
+        let mut settings = self.observer.before_proposal(&command).await;
         match &mut command {
-            Command::Transactions(batch) => batch.time_zones = zones,
-            Command::Fragment(fragment) => fragment.time_zone = zones.remove(&fragment.gtid),
+            Command::Transactions(batch) => batch.settings = settings,
+            Command::Fragment(fragment) => {
+                fragment.settings = settings.remove(&fragment.gtid).unwrap_or_default()
+            }
             _ => {}
         }
         self.consensus.propose(self.epoch.0.leader, command).await

@@ -15,7 +15,7 @@ use quorate_binlog::TableDdlStatementInfo;
 use quorate_mysqld::Host;
 use quorate_net::Net;
 use quorate_replication::BeforeTransactionFn;
-use quorate_types::{Gtid, GtidSet, error_chain};
+use quorate_types::{Gtid, GtidSet, WriterSettings, error_chain};
 
 use crate::core::context::NodeContext;
 use crate::core::server::ManagedServer;
@@ -37,9 +37,13 @@ pub(crate) fn feed_hook<N: Net, H: Host>(
         context: context.clone(),
         server: server.clone(),
         key_load: None,
-        settings: SettingsBarriers::new(history, context.shared.applier_barrier.clone()),
+        settings: SettingsBarriers::new(history, context.shared.applier_settings.clone()),
     });
-    Arc::new(move |gtid, sent, events| barriers.lock().before_transaction(gtid, sent, events))
+    Arc::new(move |gtid, sent, events, settings| {
+        barriers
+            .lock()
+            .before_transaction(gtid, sent, events, settings)
+    })
 }
 
 struct FeedBarriers<N, H: Host> {
@@ -56,6 +60,7 @@ impl<N: Net, H: Host> FeedBarriers<N, H> {
         gtid: Gtid,
         sent: &GtidSet,
         events: &[u8],
+        logged: Option<&WriterSettings>,
     ) -> Option<BoxFuture<'static, ()>> {
         let mut barriers: Vec<BoxFuture<'static, ()>> = Vec::new();
         self.key_load.take_if(|(_, loaded)| loaded.peek().is_some());
@@ -73,7 +78,8 @@ impl<N: Net, H: Host> FeedBarriers<N, H> {
         if ddl.is_some_and(|ddl| ddl.reads_connection_id) {
             barriers.push(leave_row_format(self.server.clone()).boxed());
         }
-        barriers.extend(self.settings.before_transaction(gtid, sent));
+        let settings = self.settings.settings_of(gtid, events, logged);
+        barriers.extend(self.settings.before_transaction(gtid, sent, settings));
         barriers.extend(self.context.shared.feed_pauses.before_transaction(gtid));
         (!barriers.is_empty()).then(|| wait_in_order(barriers).boxed())
     }

@@ -6,11 +6,12 @@ use quorate_mysqld::{
 use quorate_wire::v1::{Fact, Node};
 use quorate_wire::{decode_message, encode_message};
 
+use quorate_mysqld::SharedSettings;
+
 use super::*;
 use crate::core::shared_state::pending_checks::{
     ConsistencyCheckCheckpoint, ConsistencyCheckCursor,
 };
-use crate::testing::gtid;
 
 fn setting(name: &str, value: &str) -> SharedSettings {
     [(name.to_owned(), value.to_owned())].into()
@@ -139,17 +140,4 @@ fn node_without_settings_reports_only_late_values() {
         ..ReportedState::default()
     };
     assert_eq!(ReportedState::take_from(&mut sent), expected);
-}
-
-#[test]
-fn request_carries_the_history() {
-    let defaults = setting("div_precision_increment", "4");
-    let mut sent = execute_with_request(&defaults, &history(), Some(gtid(6)));
-    assert_eq!(sent.after, gtid(6).to_string());
-    sent.settings
-        .insert(DUPLICATE_KEYS[0].to_owned(), "{}".to_owned());
-    let mut received: ExecuteWithRequest = decode_message(encode_message(&sent)).unwrap();
-    assert_eq!(take_history(&mut received), Some(history()));
-    let settings: SharedSettings = received.settings.into_iter().collect();
-    assert_eq!(settings, defaults);
 }

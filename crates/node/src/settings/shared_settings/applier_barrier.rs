@@ -1,7 +1,8 @@
-//! Executes applier barriers: while the feed waits, gives the applier the session settings of one
-//! statement, and restores the defaults after it.
+//! Executes applier barriers: while the feed waits, gives the applier the settings of one
+//! statement, and restores the usual ones after it.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_mysqld::{AdminSession, AdminSessionError, SharedSettings};
@@ -9,10 +10,15 @@ use quorate_role::MysqldLifecycleState;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use super::temporary_override::{CATCH_UP_WAIT_S, NO_WAIT_S};
+use super::diff::differing;
 use crate::core::context::NodeContext;
-use crate::core::shared_state::applier_barrier::PendingApplierSettingsChange;
+use crate::core::shared_state::applier_barrier::SettingsBarrier;
+use crate::settings::settings_history;
 
+/// How long one check waits, in seconds, for the server to execute the transactions before a barrier.
+const CATCH_UP_WAIT_S: f64 = 0.2;
+/// The timeout, in seconds, for checking whether the server has executed a GTID set without waiting for it.
+pub(super) const NO_WAIT_S: f64 = 0.001;
 /// How long a barrier may keep failing before it is skipped. A server that receives no more
 /// transactions is worse than one whose tables differ, which the consistency check detects.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -22,41 +28,32 @@ const BARRIER_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) struct BarrierExecutor {
     /// When the server reached the barrier at which the feed is waiting.
     reached_at: Option<Instant>,
-    /// The applier's previous settings, while it runs with the session settings of one statement.
-    /// Otherwise empty.
-    applier_defaults: SharedSettings,
-    /// The server's own stopword settings, while those of one statement's session may override them.
-    /// Otherwise empty.
-    saved_stopwords: SharedSettings,
-    /// The settings to which statements or temporary overrides gave unusual values, with which the applier may have opened tables.
-    pub(super) overridden: BTreeSet<String>,
+    /// The server's own global values, while those of a statement override them. Otherwise empty.
+    pub(super) saved: SharedSettings,
+    /// The settings to which statements gave unusual values, with which the applier may have opened tables.
+    overridden: BTreeSet<String>,
+    /// The values of a statement that could not be undone, such as `partial_revokes` after a partial `REVOKE`.
+    pub(super) kept: SharedSettings,
 }
 
 impl BarrierExecutor {
-    /// Returns the applier's previous settings if it currently has those of a statement.
-    pub(super) fn applier_defaults(&self) -> Option<&SharedSettings> {
-        Some(&self.applier_defaults).filter(|defaults| !defaults.is_empty())
-    }
-
-    pub(super) fn saved_stopwords(&self) -> &SharedSettings {
-        &self.saved_stopwords
-    }
-
     /// Executes the pending barrier, if the server has executed all transactions before it.
     /// `job_lock` is locked while a job runs.
     pub(super) async fn poll(
         &mut self,
-        context: &NodeContext,
+        context: &Arc<NodeContext>,
         job_lock: &Mutex<impl Send>,
         session: &mut AdminSession,
         stale_in_applier: &mut BTreeSet<String>,
     ) -> Result<(), AdminSessionError> {
-        let barriers = &context.shared.applier_barrier;
-        let Some(barrier) = barriers.borrow().clone() else {
+        let shared = &context.shared.applier_settings;
+        let Some(barrier) = shared.borrow().barrier.clone() else {
             return Ok(());
         };
-        let after = &barrier.after;
-        if !session.wait_for_gtids(after, CATCH_UP_WAIT_S).await? {
+        if !session
+            .wait_for_gtids(&barrier.after, CATCH_UP_WAIT_S)
+            .await?
+        {
             return Ok(());
         }
         if self.reached_at.get_or_insert_with(Instant::now).elapsed() > BARRIER_TIMEOUT {
@@ -64,19 +61,20 @@ impl BarrierExecutor {
                 "failed to change the applier's settings for a statement, or to restore the \
                  defaults after it; continuing replication anyway"
             );
-            let saved = std::mem::take(&mut self.saved_stopwords);
-            if !saved.is_empty() {
-                session.set_stopword_settings(&saved, false).await?;
-            }
-            stale_in_applier.extend(saved.into_keys());
-            stale_in_applier.extend(std::mem::take(&mut self.applier_defaults).into_keys());
+            let saved = std::mem::take(&mut self.saved);
+            stale_in_applier.extend(saved.keys().cloned());
+            session.set_applier_settings(&saved, &saved, false).await?;
         } else if !self.execute(context, job_lock, session, &barrier).await? {
             return Ok(());
         }
         self.reached_at = None;
         // Clear only this barrier, because the feed may have published another one by now.
-        barriers
-            .send_if_modified(|current| current.take_if(|current| *current == barrier).is_some());
+        shared.send_if_modified(|state| {
+            state
+                .barrier
+                .take_if(|current| *current == barrier)
+                .is_some()
+        });
         Ok(())
     }
 
@@ -84,10 +82,10 @@ impl BarrierExecutor {
     /// on the server, so the caller must retry.
     async fn execute(
         &mut self,
-        context: &NodeContext,
+        context: &Arc<NodeContext>,
         job_lock: &Mutex<impl Send>,
         session: &mut AdminSession,
-        barrier: &PendingApplierSettingsChange,
+        barrier: &SettingsBarrier,
     ) -> Result<bool, AdminSessionError> {
         let between_jobs = job_lock.try_lock();
         let phase = context.phase();
@@ -107,16 +105,26 @@ impl BarrierExecutor {
             _ => return Ok(false),
         };
         match &barrier.statement {
-            Some((_, settings)) if needs_applier => self.use_settings(session, settings).await?,
-            Some(_) => {}
-            None => {
-                self.restore_defaults(session, needs_applier).await?;
+            Some((gtid, settings)) if needs_applier => {
+                settings_history::record_logged(context, *gtid, settings);
+                self.use_settings(session, settings).await?;
+            }
+            None if !self.saved.is_empty() => {
+                let mut usual = self.saved.clone();
+                if !needs_applier {
+                    // The promotion may have applied the cluster's values, which an older one must not replace.
+                    usual.extend(SharedSettings::clone(&context.shared.settings.borrow()));
+                }
+                self.kept = session
+                    .set_applier_settings(&usual, &usual, needs_applier)
+                    .await?;
                 // This searches the columns of all tables, for which no job must wait.
                 drop(between_jobs);
                 session.refresh_generated_columns(&self.overridden).await?;
                 self.overridden.clear();
-                self.applier_defaults.clear();
+                self.saved.clear();
             }
+            _ => {}
         }
         Ok(true)
     }
@@ -126,42 +134,27 @@ impl BarrierExecutor {
         session: &mut AdminSession,
         statement: &SharedSettings,
     ) -> Result<(), AdminSessionError> {
-        let with_statement = |mut defaults: SharedSettings| {
-            defaults.extend(statement.clone());
-            defaults
-        };
-        if self.saved_stopwords.is_empty() {
-            self.saved_stopwords = session.stopword_settings().await?;
+        if self.saved.is_empty() {
+            self.saved = session.new_session_settings().await?;
         }
-        let stopwords = with_statement(self.saved_stopwords.clone());
-        session.set_stopword_settings(&stopwords, true).await?;
-        if self.applier_defaults.is_empty() {
-            self.applier_defaults = session.applier_settings().await?;
+        self.overridden
+            .extend(differing(statement, &self.saved).into_keys());
+        if self.overridden.is_empty() {
+            // mysqld has restarted with these values since the barrier was set, so none follows to restore them.
+            self.saved.clear();
+            return Ok(());
         }
-        let settings = with_statement(self.applier_defaults.clone());
-        let regular = session.new_session_settings().await?;
-        for usual in [&self.applier_defaults, &regular] {
-            let differs = |(name, value): &(&String, &String)| usual.get(*name) != Some(*value);
-            let names = statement.iter().filter(differs).map(|(name, _)| name);
-            self.overridden.extend(names.cloned());
-        }
-        session.set_applier_settings(&settings, &regular).await
-    }
-
-    async fn restore_defaults(
-        &mut self,
-        session: &mut AdminSession,
-        needs_applier: bool,
-    ) -> Result<(), AdminSessionError> {
-        // The stopword settings are global, so restore them even if the applier is no longer needed.
-        if !self.saved_stopwords.is_empty() {
-            let saved = &self.saved_stopwords;
-            session.set_stopword_settings(saved, needs_applier).await?;
-            self.saved_stopwords.clear();
-        }
-        if let Some(defaults) = self.applier_defaults().filter(|_| needs_applier) {
-            let regular = session.new_session_settings().await?;
-            session.set_applier_settings(defaults, &regular).await?;
+        let mut wanted = self.saved.clone();
+        wanted.extend(statement.clone());
+        for name in session
+            .set_applier_settings(&wanted, &self.saved, true)
+            .await?
+            .keys()
+        {
+            tracing::info!(
+                name,
+                "mysqld rejects the value that a setting had for a statement on the primary"
+            );
         }
         Ok(())
     }

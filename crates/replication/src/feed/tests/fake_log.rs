@@ -134,7 +134,7 @@ fn entry(
     transactions: &[(Gtid, Bytes)],
 ) -> AcceptedEntry {
     AcceptedEntry {
-        time_zones: quorate_types::TimeZones::new(),
+        settings: quorate_types::TransactionSettings::new(),
         index,
         epoch,
         source: source.clone(),

@@ -33,7 +33,7 @@ fn special_consumers(paused: &watch::Sender<bool>) -> SpecialReplicationAccounts
         export_user: EXPORT,
         local_pace: LocalFeedPace::default(),
         follower: (FOLLOWER, Arc::new(|| vec![gtid(1).source.uuid])),
-        before_transaction: Arc::new(move |next, sent, _| {
+        before_transaction: Arc::new(move |next, sent, _, _| {
             let mut paused = paused.clone();
             let wait = async move { drop(paused.wait_for(|paused| !paused).await) };
             (next == gtid(3) && *sent == set("1-2")).then(|| Box::pin(wait) as _)

@@ -67,7 +67,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
                 events: Bytes::from(empty_transaction(*gtid, number, &builder).concat()),
             };
             let batch = TransactionBatch {
-                time_zones: quorate_types::TimeZones::new(),
+                settings: quorate_types::TransactionSettings::new(),
                 epoch,
                 first_number: number,
                 source: source.clone(),
