@@ -19,6 +19,7 @@ pub(crate) mod pin_reason;
 pub(crate) mod raw_text;
 pub(crate) mod read_only_check;
 pub(crate) mod resources;
+pub(crate) mod row_order;
 pub(crate) mod session_setting;
 pub(crate) mod setting_readers;
 pub(crate) mod split;

@@ -26,6 +26,19 @@ async fn are_refused_before_they_take_effect() {
         ("CREATE TABLE a (e SET('👍')) SELECT 1", true),
         ("CREATE TABLE a SELECT * FROM paths", false),
         ("CREATE TABLE b LIKE votes", false),
+        ("CREATE TABLE parent (k INT, u INT UNIQUE, KEY (k))", false),
+        (
+            "CREATE TABLE d (k INT, FOREIGN KEY (k) REFERENCES app.parent (k) ON UPDATE CASCADE)",
+            true,
+        ),
+        (
+            "CREATE TABLE app.d (k INT, FOREIGN KEY (k) REFERENCES parent (u) ON UPDATE CASCADE)",
+            false,
+        ),
+        (
+            "ALTER TABLE d ADD FOREIGN KEY (k) REFERENCES parent (k) ON UPDATE CASCADE",
+            true,
+        ),
         ("SET sql_mode = 'NO_BACKSLASH_ESCAPES'", false),
         ("CREATE TABLE c SELECT * FROM paths", true),
         (r"CREATE PROCEDURE q() COMMENT 'a\b' DO 1", true),
@@ -49,6 +62,12 @@ async fn are_refused_before_they_take_effect() {
             result => panic!("{statement}: {result:?}"),
         }
     }
+    check_reports_existing_tables(&cluster).await;
+    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
+    cluster.stop();
+}
+
+async fn check_reports_existing_tables(cluster: &Cluster) {
     let primary = cluster.node(cluster.wait_for_primary(TIMEOUT).await);
     let existing = [
         "CREATE TABLE app.documents (FTS_DOC_ID BIGINT UNSIGNED NOT NULL)",
@@ -68,6 +87,4 @@ async fn are_refused_before_they_take_effect() {
             && report.contains("cascade: app.keyless"),
         "{report}"
     );
-    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
-    cluster.stop();
 }

@@ -128,6 +128,7 @@ pub(crate) fn generate_script(seed: u64, number: u64) -> Case {
         true => builder.add_random_table(&generate(seed, number, true)),
         false => builder.add_workload(),
     }
+    builder.share_zone_of_indexes();
     Case {
         script: builder.steps,
         ..Case::default()
@@ -161,6 +162,28 @@ impl ScriptBuilder {
             for setting in &settings {
                 self.add(session, format!("SET {setting}"));
             }
+        }
+    }
+
+    /// Gives both sessions one time zone if an index has computed entries that depend on it. Writers in different zones corrupt
+    /// such an index on a single server too.
+    fn share_zone_of_indexes(&mut self) {
+        let has = |sql: &str, parts: &[&str]| parts.iter().any(|part| sql.contains(part));
+        let is_dependent = |step: &Step| {
+            has(&step.sql, &["KEY ((", "), KEY (g)"]) && has(&step.sql, &["(ts", "FROM_UNIXTIME"])
+        };
+        if self.steps.iter().any(is_dependent) {
+            let zones: Vec<_> = self
+                .steps
+                .extract_if(.., |step| step.sql.starts_with("SET time_zone"))
+                .collect();
+            let shared = zones.first().into_iter().flat_map(|zone| {
+                [0, 1].map(|session| Step {
+                    session,
+                    sql: zone.sql.clone(),
+                })
+            });
+            self.steps.splice(..0, shared);
         }
     }
 

@@ -3,9 +3,10 @@
 use super::binlog_guard::{holds, reject};
 use super::error::Interrupt;
 use super::relay::SessionRelay;
-use super::state::definitions::{NUMBERING_CAUSE, numbering_condition, requirement};
+use super::state::definitions::requirement;
 use crate::packets::error_packet;
 use crate::packets::frames::HEADER_BYTES;
+use crate::sql::row_order;
 
 /// Asks the server whether `command` would be logged exactly. If not, responds with an error and returns `false`.
 pub(super) async fn check(relay: &mut SessionRelay<'_>, command: &[u8]) -> Result<bool, Interrupt> {
@@ -26,10 +27,16 @@ pub(super) async fn check_plain_alter(
     statement: &[u8],
     reason: &str,
 ) -> Result<Option<Vec<u8>>, Interrupt> {
-    Ok(match numbering_condition(statement, relay.state()) {
-        Some(condition) if !holds(relay, &condition).await? => {
+    let session = relay.state();
+    let required = row_order::requirement(
+        statement,
+        session.dialect(),
+        session.status.backslash_escapes(),
+    );
+    Ok(match required {
+        Some((condition, cause)) if !holds(relay, &condition).await? => {
             let text = message(&format!(
-                "{NUMBERING_CAUSE}. It did not run as a copy, because {reason}"
+                "{cause}. It did not run as a copy, because {reason}"
             ));
             Some(error_packet::missing_privilege(1, &text).split_off(HEADER_BYTES))
         }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use quorate_tests::{Cluster, SqlClient, SqlError, assert_servers_equal, eventually};
+use quorate_tests::{Cluster, SqlClient, SqlError, assert_servers_equal, eventually, messages};
 use quorate_types::NodeId;
 
 use super::{TIMEOUT, start_with_policy};
@@ -129,17 +129,19 @@ async fn statement_that_cannot_be_a_copy_is_refused_only_if_it_numbers_rows() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn copy_keeps_concurrent_writes_and_survives_a_switchover() {
+async fn copy_keeps_concurrent_writes_and_survives_a_failover() {
     const DOUBLINGS: u32 = 14;
-    let (cluster, _certs) = start_with_policy("numbering-under-load", 3, "online_or_plain").await;
+    let (mut cluster, _certs) =
+        start_with_policy("numbering-under-load", 3, "online_or_plain").await;
     let primary = cluster.wait_for_primary(TIMEOUT).await;
+    let entry = cluster.others(primary)[0];
     create_unordered(&cluster, primary, "t", COLUMNS).await;
-    let mut sql = cluster.connect(primary).await;
+    let mut sql = cluster.connect(entry).await;
     for _ in 0..DOUBLINGS {
         sql.run_all(&["INSERT INTO t SELECT * FROM t"]).await;
     }
     let (mut writer, is_done) = (
-        cluster.connect(primary).await,
+        cluster.connect(entry).await,
         Arc::new(AtomicBool::new(false)),
     );
     let stop = is_done.clone();
@@ -151,7 +153,7 @@ async fn copy_keeps_concurrent_writes_and_survives_a_switchover() {
                 .await
             {
                 Ok(()) => count += 1,
-                // The switchover has rolled back a write that was waiting for the table.
+                // The failover has rolled back a write that was waiting for the table.
                 Err(SqlError::Server { code: 1213, .. }) => {}
                 Err(error) => panic!("{error}"),
             }
@@ -163,7 +165,7 @@ async fn copy_keeps_concurrent_writes_and_survives_a_switchover() {
     reader
         .run_all(&["BEGIN", "SELECT * FROM app.t LIMIT 1"])
         .await;
-    let mut migration = cluster.connect(primary).await;
+    let mut migration = cluster.connect(entry).await;
     let alter =
         tokio::spawn(async move { migration.run(&format!("ALTER TABLE t {ADD_ID}")).await });
     let mut root = cluster.node(primary).root().await;
@@ -173,7 +175,8 @@ async fn copy_keeps_concurrent_writes_and_survives_a_switchover() {
             .is_ok_and(|it| it == "1")
     });
     assert!(has_begun.await);
-    cluster.switch_over(cluster.others(primary)[0]).await;
+    cluster.kill_node(primary).await;
+    cluster.node_mut(primary).start(false);
     alter
         .await
         .expect("the task panicked")
@@ -183,6 +186,9 @@ async fn copy_keeps_concurrent_writes_and_survives_a_switchover() {
     let counts = rows(&mut sql, "SELECT COUNT(*), MAX(id) FROM t").await;
     assert_eq!(counts, [[total.to_string(), total.to_string()]]);
     assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
-    assert_eq!(cluster.unexpected_log_lines(&[]), [] as [String; 0]);
+    for node in cluster.nodes.values() {
+        let log = std::fs::read_to_string(node.log()).expect("failed to read the log");
+        assert!(!log.contains(messages::CLONE_REQUIRED), "{log}");
+    }
     cluster.stop();
 }

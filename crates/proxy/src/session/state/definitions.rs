@@ -1,14 +1,12 @@
 //! Decides under which condition MySQL logs a session's DDL with the definition that it creates.
 
-use quorate_sql::{
-    DdlTarget, StatementKind, defines_auto_increment, quote_name, split_at_commas, statements,
-};
+use quorate_sql::{DdlTarget, StatementKind};
 
 use super::SessionState;
 use crate::sql::SqlTokenizer;
-use crate::sql::alter::AlterStatement;
 use crate::sql::analysis::StatementInfo;
 use crate::sql::inexact_definition::InexactDefinition;
+use crate::sql::row_order;
 
 const IS_UTF8: &str = "@@character_set_client IN ('utf8mb3', 'utf8mb4', 'utf8')";
 /// The feed corrects the logged character set only for single-byte ones, whose text cannot be mistaken for UTF-8.
@@ -25,49 +23,6 @@ const COPY_CAUSE: &str = "MySQL would log another definition: `?` for an emoji o
     label, or more backslashes under NO_BACKSLASH_ESCAPES. Spell out the CREATE TABLE, and fill it with INSERT ... SELECT";
 
 const COMMENT_CAUSE: &str = "Under NO_BACKSLASH_ESCAPES, MySQL would double the backslashes in the routine's COMMENT. Leave them out";
-pub(crate) const NUMBERING_CAUSE: &str = "Each would number the rows of this table without a key in its own order. Use `quorate alter`, \
-    or create a table with the new column and fill it with INSERT ... SELECT";
-
-/// For a command that may add an `AUTO_INCREMENT` column, returns the SQL condition under which all servers number the
-/// rows alike.
-pub(crate) fn numbering_condition(command: &[u8], session: &SessionState) -> Option<String> {
-    let conditions: Vec<_> = statements(command, session.dialect())
-        .filter_map(|text| numbers_alike(text, session))
-        .collect();
-    (!conditions.is_empty()).then(|| conditions.join(" AND "))
-}
-
-fn numbers_alike(text: &[u8], session: &SessionState) -> Option<String> {
-    let AlterStatement { schema, table, .. } =
-        AlterStatement::parse(text, session.status.backslash_escapes())?;
-    let tokens: Vec<_> = SqlTokenizer::with_dialect(text, session.dialect()).collect();
-    let clause =
-        split_at_commas(&tokens).find(|clause| defines_auto_increment(clause.iter().copied()))?;
-    let mut rest = clause
-        .iter()
-        .skip_while(|token| !token.is_any(&["modify", "change"]))
-        .skip(1);
-    let existing = rest
-        .find(|token| !token.is_word("column"))
-        .and_then(|name| String::from_utf8(name.identifier()?).ok());
-    // An existing column keeps its other values, and a single row has only one order.
-    let rows = match existing.map(|name| quote_name(&name)) {
-        Some(column) => format!("WHERE {column} IS NULL OR {column} = 0 LIMIT 1"),
-        None => "LIMIT 1, 1".to_owned(),
-    };
-    let literal = |name: &str| format!("CONVERT(X'{}' USING utf8mb3)", hex::encode(name));
-    let (schema, prefix) = schema.map_or(("DATABASE()".to_owned(), String::new()), |name| {
-        (literal(&name), quote_name(&name) + ".")
-    });
-    // The locking read waits for the rows that are not committed yet.
-    Some(format!(
-        "((SELECT IFNULL(MAX(COLUMN_KEY = 'PRI' OR LOCATE('auto_increment', EXTRA)), 1) FROM information_schema.COLUMNS \
-         WHERE TABLE_SCHEMA = {schema} AND TABLE_NAME = {}) OR (SELECT 1 FROM {prefix}{} {rows} FOR SHARE) IS NULL)",
-        literal(&table),
-        quote_name(&table)
-    ))
-}
-
 /// Records the columns of a temporary table that the command being sent creates. No query can list them later.
 pub(crate) fn on_command(session: &mut SessionState, info: &StatementInfo) {
     if info.kind == StatementKind::Create(DdlTarget::Other) {
@@ -100,10 +55,7 @@ pub(crate) fn requirement(
     );
     let text = (is_ddl || info.alters_table).then(text)??;
     let Some(definition) = InexactDefinition::find(info.kind, text, session.dialect()) else {
-        let condition = info
-            .alters_table
-            .then(|| numbering_condition(text, session))??;
-        return Some((condition, NUMBERING_CAUSE));
+        return row_order::requirement(text, session.dialect(), session.status.backslash_escapes());
     };
     let (temporary, has_escapes) = (
         session.temporary_columns,
