@@ -7,7 +7,6 @@ use quorate_tests::{Cluster, NodeProcess, messages};
 use quorate_types::NodeId;
 
 use crate::checks::Violation;
-use crate::statement_log;
 
 /// Fragments of the logged reasons for which the protocol requires a clone, whichever fault caused
 /// the restart.
@@ -61,49 +60,11 @@ pub(crate) fn is_xa_deadlock(reason: &str, log: &str) -> bool {
 /// The clone history of every node at the start of a round, used to find the clones of that round.
 pub(crate) struct CloneAudit {
     histories: BTreeMap<NodeId, CloneHistory>,
-    /// The length of the statement log.
-    statement_bytes: usize,
 }
 
 pub(crate) fn read_log(node: &NodeProcess) -> String {
     let log = std::fs::read(node.log()).expect("failed to read the node's log file");
     String::from_utf8_lossy(&log).into_owned()
-}
-
-fn read_statements(cluster: &Cluster) -> Vec<u8> {
-    std::fs::read(cluster.dir.join(statement_log::FILE_NAME))
-        .expect("failed to read the statement log")
-}
-
-/// Returns whether the applier failed to find a row by its key, or found the wrong one, in a table that got an
-/// `AUTO_INCREMENT` column from one of `statements`. Each server numbers the rows itself, and a row change can
-/// arrive before the tables have been compared (protocol 4.11).
-fn follows_new_auto_increment(reason: &str, statements: &str) -> bool {
-    let is_key_error = ["Error_code: 1032", "Error_code: 1062"]
-        .iter()
-        .any(|code| reason.contains(code));
-    let table = reason
-        .split_once(" event on table ")
-        .and_then(|(_, rest)| rest.split_once(';')?.0.split_once('.'));
-    let Some((schema, table)) = table.filter(|_| is_key_error) else {
-        return false;
-    };
-    // Each worker has its own schemas, such as `w0_a`, and its statements may omit the schema.
-    let Some((worker, _)) = schema.split_once('_') else {
-        return false;
-    };
-    let parts = [
-        &format!(" {worker} "),
-        &format!("`{table}`"),
-        "alter",
-        " add ",
-        "auto_increment",
-    ];
-    let statements = statements.to_lowercase();
-    let mut executed = statements
-        .lines()
-        .filter(|line| !line.contains(" refused: "));
-    executed.any(|line| parts.iter().all(|part| line.contains(part)))
 }
 
 struct CloneHistory {
@@ -143,7 +104,6 @@ impl CloneAudit {
         let histories = nodes.map(|(id, node)| (*id, CloneHistory::read(node)));
         Self {
             histories: histories.collect(),
-            statement_bytes: read_statements(cluster).len(),
         }
     }
 
@@ -151,15 +111,12 @@ impl CloneAudit {
     /// valid cause.
     pub(crate) fn check(&self, cluster: &Cluster, causes: &CloneCauses) -> Result<u64, Violation> {
         let (mut count, mut unexplained) = (0, Vec::new());
-        let statements = read_statements(cluster);
-        let statements = String::from_utf8_lossy(&statements[self.statement_bytes..]);
         for (id, earlier) in &self.histories {
             let history = CloneHistory::read(cluster.node(*id));
             let reasons = history.reasons_since(earlier);
             count += reasons.len() as u64;
             let first = reasons.iter().find(|reason| {
                 !causes.explains(*id, reason)
-                    && !follows_new_auto_increment(reason, &statements)
                     && !is_xa_deadlock(reason, &read_log(cluster.node(*id)))
             });
             unexplained.extend(first.map(|reason| {
@@ -209,24 +166,6 @@ mod tests {
         assert!(!is_xa_deadlock(&reason("w1_a.t1", 1317), ""));
         assert!(!is_xa_deadlock(&reason("w1_a.t1", 1032), log));
         assert!(!is_xa_deadlock(&reason("app.t", 1317), log));
-    }
-
-    #[test]
-    fn new_auto_increment_explains_only_key_errors_in_its_table() {
-        let statements = "1 s  w0 ddl2  Acknowledged: ALTER TABLE `w0_a`.`t4` ADD `c` INT AUTO_INCREMENT PRIMARY KEY\n\
-                          2 s  w0 ddl   Refused: ALTER TABLE `t1` ADD `c` INT AUTO_INCREMENT PRIMARY KEY\n\
-                          3 s  w0 ddl   Acknowledged: CREATE TABLE `t2` (`c` INT AUTO_INCREMENT PRIMARY KEY)";
-        let is_explained = |table: &str, code: u16| {
-            let reason = format!(
-                "Could not execute Update_rows event on table {table}; …, Error_code: {code}"
-            );
-            follows_new_auto_increment(&reason, statements)
-        };
-        assert!(is_explained("w0_a.t4", 1062) && is_explained("w0_a.t4", 1032));
-        assert!(!is_explained("w0_a.t4", 1146));
-        for other in ["w0_a.t1", "w0_a.t2", "w1_a.t4", "app.t4"] {
-            assert!(!is_explained(other, 1062), "{other}");
-        }
     }
 
     #[test]

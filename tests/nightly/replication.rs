@@ -7,6 +7,7 @@ mod flow_control;
 mod load_data;
 mod memory_limits;
 mod shared_settings;
+mod table_test;
 mod time_zones;
 mod transaction_kinds;
 mod unreplicated_objects;

@@ -47,6 +47,9 @@ struct Args {
     /// Run only the cases whose SQL contains this text. May be repeated.
     #[arg(long, value_name = "TEXT")]
     only: Vec<String>,
+    /// With --mode replicate, run only the scripts whose table `t` has a primary key.
+    #[arg(long)]
+    keyed: bool,
     /// Print the cases as SQL and as JSON for --replay, without starting a server.
     #[arg(long)]
     list: bool,
@@ -243,6 +246,7 @@ fn selected_cases(args: &Args) -> impl Iterator<Item = (u64, Case)> {
     let is_selected = |(_, case): &(u64, Case)| {
         let sql = case.to_string();
         args.only.iter().all(|text| sql.contains(text))
+            && (!args.keyed || sql.contains("PRIMARY KEY, n INT"))
     };
     let all = (args.first..args.first + CASES_MAX).map(|number| {
         let case = match args.mode {

@@ -17,8 +17,13 @@ const SINGLE_BYTE_COLLATIONS: [u16; 50] = [
     47, 48, 49, 50, 51, 52, 57, 58, 59, 66, 67, 68, 70, 71, 74, 75, 77, 78, 79, 80, 81, 94, 99, 32,
     64,
 ];
+/// Ids of the collations of the East Asian character sets, such as `gbk` and `sjis`. Their text can be valid UTF-8.
+const MULTI_BYTE_COLLATIONS: [u16; 19] = [
+    1, 12, 13, 19, 24, 28, 84, 85, 86, 87, 88, 91, 95, 96, 97, 98, 248, 249, 250,
+];
 /// Id of the collation `utf8mb4_0900_ai_ci`.
 const UTF8MB4: u16 = 255;
+const COMMENT_LINE: &[u8] = b"    COMMENT '";
 
 /// Corrects the character set and `sql_mode` logged with server-generated statement text. Returns
 /// the corrected transaction, or `None` if it needs no correction.
@@ -56,11 +61,25 @@ fn is_server_generated(text: &[u8]) -> bool {
         // A `GRANT` of a role has no `ON`, and is logged as the client sent it.
         || begins("GRANT ") && find(" ON ").is_some()
         || is_create_select(text)
-        // After its name, a view or routine definition is the client's original text.
+        // After its name, a view or routine definition is the client's original text, except for a routine's comment.
         || begins("CREATE ALGORITHM=") && is_ascii_after(" AS ")
         || begins("CREATE DEFINER=")
             && (find(" PROCEDURE `").is_some() || find(" FUNCTION `").is_some())
-            && is_ascii_after("(")
+            && find("(").is_some_and(|at| is_ascii_apart_from_comment(&text[at..]))
+}
+
+/// The server prints a routine's comment on a line of its own, before the body.
+fn is_ascii_apart_from_comment(definition: &[u8]) -> bool {
+    let lines = || definition.split(|byte| *byte == b'\n');
+    let mut header = lines().take_while(|line| {
+        !line
+            .get(..5)
+            .is_some_and(|word| word.eq_ignore_ascii_case(b"begin"))
+    });
+    let comment = header.position(|line| line.starts_with(COMMENT_LINE));
+    lines()
+        .enumerate()
+        .all(|(at, line)| line.is_ascii() || Some(at) == comment)
 }
 
 fn is_create_select(text: &[u8]) -> bool {
@@ -94,8 +113,9 @@ fn wrong_charset<'a>(query: &QueryEvent<'a>) -> Option<&'a [u8]> {
     let is_utf8 = !query.text.is_ascii() && std::str::from_utf8(query.text).is_ok();
     let charset = query.charset?;
     let client = query.client_collation()?;
-    (is_utf8 && SINGLE_BYTE_COLLATIONS.contains(&client) && is_server_generated(query.text))
-        .then_some(charset)
+    let is_wrong = SINGLE_BYTE_COLLATIONS.contains(&client) && is_server_generated(query.text)
+        || MULTI_BYTE_COLLATIONS.contains(&client) && is_create_select(query.text);
+    (is_utf8 && is_wrong).then_some(charset)
 }
 
 /// Returns the event's `sql_mode` field if it does not match the text.
@@ -127,6 +147,11 @@ mod tests {
         let logged = statement(text.as_bytes(), LATIN1);
         let expected = statement(text.as_bytes(), UTF8MB4);
         assert_eq!(correct_server_text(&logged), Some(expected.clone()));
+        const GBK: u16 = 28;
+        assert_eq!(
+            correct_server_text(&statement(text.as_bytes(), GBK)),
+            Some(expected.clone())
+        );
         assert_eq!(correct_server_text(&expected), None);
     }
 

@@ -144,8 +144,7 @@ pub(super) fn alter(sql_gen: &mut SqlGenerator<'_>) -> RandomStatement {
     table_ddl(text, &table).affects("table ")
 }
 
-/// Generates DDL that adds an `AUTO_INCREMENT` column. In a table without a key, each server may
-/// number the rows in a different order.
+/// Generates DDL that adds an `AUTO_INCREMENT` column. A table without a key is then copied.
 pub(super) fn add_auto_increment(sql_gen: &mut SqlGenerator<'_>) -> RandomStatement {
     let (table, column) = (sql_gen.table(), sql_gen.new_column());
     let kind = sql_gen.pick(&[

@@ -53,6 +53,8 @@ async fn are_refused_before_they_take_effect() {
         ("CREATE VIEW `wü` AS SELECT 'ü' AS x", true),
         ("CREATE VIEW `wü` AS SELECT 1 AS x", false),
         ("CREATE PROCEDURE p() DO 'ü'", false),
+        ("CREATE PROCEDURE commented() COMMENT 'ü' DO 1", false),
+        ("CREATE PROCEDURE r() COMMENT 'ü' DO 'ü'", true),
         ("SET NAMES gbk", false),
         ("CREATE PROCEDURE `pü`() DO 1", true),
     ] {
@@ -64,6 +66,13 @@ async fn are_refused_before_they_take_effect() {
     }
     check_reports_existing_tables(&cluster).await;
     assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
+    let query = "SELECT HEX(ROUTINE_COMMENT) FROM information_schema.ROUTINES WHERE ROUTINE_NAME = 'commented'";
+    for node in cluster.nodes.values() {
+        assert_eq!(
+            node.root().await.value(query).await.expect(query),
+            "C383C2BC"
+        );
+    }
     cluster.stop();
 }
 

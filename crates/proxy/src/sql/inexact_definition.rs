@@ -19,7 +19,7 @@ pub(crate) enum InexactDefinition {
     CreateSelect(ColumnTraits, Vec<Vec<u8>>),
     /// `CREATE TABLE … LIKE`, which the server prints if the original is temporary.
     CreateLike,
-    /// A routine with a backslash in its `COMMENT`.
+    /// A routine with a backslash in its `COMMENT`, under `NO_BACKSLASH_ESCAPES`.
     RoutineComment,
 }
 
@@ -29,6 +29,7 @@ pub(crate) struct ColumnTraits {
     /// An `ENUM` or `SET` label with a character of four bytes in UTF-8.
     pub(crate) has_wide_label: bool,
     pub(crate) has_backslash: bool,
+    pub(crate) has_non_ascii: bool,
     pub(crate) has_backslash_in_expression: bool,
 }
 
@@ -50,6 +51,7 @@ impl ColumnTraits {
                     chunk.valid().chars().any(|it| it.len_utf8() == 4)
                 };
                 self.has_wide_label |= is_label == Some(true) && text.utf8_chunks().any(is_wide);
+                self.has_non_ascii |= !text.is_ascii();
                 self.has_backslash |= text.contains(&b'\\');
                 self.has_backslash_in_expression |=
                     is_label == Some(false) && text.contains(&b'\\');
@@ -67,7 +69,11 @@ impl InexactDefinition {
             Create(DdlTarget::Table) => {
                 statements(text, dialect).find_map(|one| Self::of_table(one, dialect))
             }
-            Create(DdlTarget::Other) if has_backslash_in_routine_comment(text, dialect) => {
+            Create(DdlTarget::Other)
+                if !dialect.backslash_escapes
+                    && routine_comment(text, dialect)
+                        .is_some_and(|comment| comment.contains(&b'\\')) =>
+            {
                 Some(Self::RoutineComment)
             }
             Create(DdlTarget::Other) | Alter(DdlTarget::Other) | Grant if !text.is_ascii() => {
@@ -113,13 +119,17 @@ impl InexactDefinition {
         };
         let end = tokens.with_spans().find(|(_, token)| is_after_name(*token));
         let (head, rest) = text.split_at(end.map_or(text.len(), |(span, _)| span.start));
-        (!head.is_ascii()).then_some(Self::NonAsciiName {
-            has_non_ascii_text: !rest.is_ascii(),
+        // A routine's comment is printed like its name.
+        let comment = routine_comment(text, dialect).unwrap_or_default();
+        let count = |part: &[u8]| part.iter().filter(|byte| !byte.is_ascii()).count();
+        (count(head) + count(comment) > 0).then_some(Self::NonAsciiName {
+            has_non_ascii_text: count(rest) > count(comment),
         })
     }
 }
 
-fn has_backslash_in_routine_comment(text: &[u8], dialect: SqlDialect) -> bool {
+/// Returns the quoted `COMMENT` of a `CREATE PROCEDURE` or `CREATE FUNCTION`.
+fn routine_comment(text: &[u8], dialect: SqlDialect) -> Option<&[u8]> {
     const OBJECTS: [&str; 8] = [
         "procedure",
         "function",
@@ -131,17 +141,17 @@ fn has_backslash_in_routine_comment(text: &[u8], dialect: SqlDialect) -> bool {
         "view",
     ];
     let mut tokens = SqlTokenizer::with_dialect(text, dialect);
-    let is_routine = tokens
+    tokens.next().filter(|verb| verb.is_word("create"))?;
+    tokens
         .find(|token| token.is_any(&OBJECTS))
-        .is_some_and(|object| object.is_any(&OBJECTS[..2]));
+        .filter(|object| object.is_any(&OBJECTS[..2]))?;
     let mut header = tokens
         .pairs()
         .take_while(|(token, _)| !token.is_word("begin"));
-    is_routine
-        && header.any(|(keyword, next)| {
-            keyword.is_word("comment")
-                && matches!(next, SqlToken::Quoted(text) if text.contains(&b'\\'))
-        })
+    header.find_map(|pair| match pair {
+        (keyword, SqlToken::Quoted(comment)) if keyword.is_word("comment") => Some(comment),
+        _ => None,
+    })
 }
 
 #[cfg(test)]
@@ -152,11 +162,12 @@ mod tests {
     fn finds_what_the_server_prints_itself() {
         let name =
             |has_non_ascii_text| Some(InexactDefinition::NonAsciiName { has_non_ascii_text });
-        let select = |has_wide_label, has_backslash, has_backslash_in_expression| {
+        let select = |has_wide_label, has_backslash, has_backslash_in_expression, has_non_ascii| {
             let own = ColumnTraits {
                 has_wide_label,
                 has_backslash,
                 has_backslash_in_expression,
+                has_non_ascii,
             };
             Some(InexactDefinition::CreateSelect(
                 own,
@@ -168,11 +179,8 @@ mod tests {
             ("CREATE DEFINER = a@b PROCEDURE pü() DO 1", name(false)),
             ("GRANT SELECT ON größe TO app", name(false)),
             ("CREATE VIEW v AS SELECT 'ü'", None),
-            (
-                r"CREATE PROCEDURE p() COMMENT 'a\b' DO 1",
-                Some(InexactDefinition::RoutineComment),
-            ),
-            (r"CREATE PROCEDURE p() COMMENT 'a' DO 'a\b'", None),
+            ("CREATE PROCEDURE p() COMMENT 'ü' DO 1", name(false)),
+            ("CREATE PROCEDURE p() COMMENT 'ü' DO 'ü'", name(true)),
             (
                 "CREATE TRIGGER tü BEFORE INSERT ON user FOR EACH ROW DO 1",
                 None,
@@ -183,15 +191,15 @@ mod tests {
             ),
             (
                 "CREATE TABLE t (e ENUM('a', '😀')) AS TABLE u",
-                select(true, false, false),
+                select(true, false, false, true),
             ),
             (
                 r"CREATE TABLE t (e SET('a\b') COMMENT '😀') AS TABLE u",
-                select(false, true, false),
+                select(false, true, false, true),
             ),
             (
                 r"CREATE TABLE t (c TEXT DEFAULT (LOWER('a\b'))) AS TABLE u",
-                select(false, true, true),
+                select(false, true, true, false),
             ),
             (
                 "CREATE TABLE IF NOT EXISTS a.t (LIKE u)",

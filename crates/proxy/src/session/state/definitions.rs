@@ -67,12 +67,15 @@ pub(crate) fn requirement(
             has_non_ascii_text: true,
         } => Some((IS_UTF8.to_owned(), NAME_CAUSE)),
         InexactDefinition::NonAsciiName { .. } => Some((IS_CORRECTED.to_owned(), NAME_CAUSE)),
-        InexactDefinition::RoutineComment => {
-            (!has_escapes).then(|| ("FALSE".to_owned(), COMMENT_CAUSE))
+        InexactDefinition::RoutineComment => Some(("FALSE".to_owned(), COMMENT_CAUSE)),
+        InexactDefinition::CreateLike
+            if temporary.has_wide_label || !has_escapes && temporary.has_backslash =>
+        {
+            Some(never())
         }
-        InexactDefinition::CreateLike => {
-            (temporary.has_wide_label || !has_escapes && temporary.has_backslash).then(never)
-        }
+        InexactDefinition::CreateLike => temporary
+            .has_non_ascii
+            .then(|| (IS_UTF8.to_owned(), NAME_CAUSE)),
         InexactDefinition::CreateSelect(own, _)
             if [own, temporary]
                 .iter()
