@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_mysqld::{
-    AdminSession, AdminSessionError, Host, SharedSettings, TIME_ZONE_KEY, is_recorded_setting,
-    is_shareable_setting, is_unlogged_setting, setting_for_apply_error,
+    AdminSession, AdminSessionError, Host, SharedSettings, TIME_ZONE_KEY, affects_expressions,
+    is_recorded_setting, is_shareable_setting, is_unlogged_setting, setting_for_apply_error,
 };
 use quorate_net::Net;
 use quorate_role::MysqldLifecycleState;
@@ -239,6 +239,7 @@ impl<N: Net, H: Host> SettingsSynchronizer<N, H> {
         self.process.revert_lockout(session, &mut local).await?;
         let mut missing = match phase {
             MysqldLifecycleState::Primary { .. } => {
+                self.compare_with_previous_primary();
                 let zone = local.get(TIME_ZONE_KEY);
                 settings_history::record_changes(&self.context, session, &variables, zone).await?;
                 let missing = self.check_primary(session, &local).await?;
@@ -301,6 +302,15 @@ impl<N: Net, H: Host> SettingsSynchronizer<N, H> {
         }
         self.process.last_seen = local;
         Ok(())
+    }
+
+    /// Makes a value that expressions read count as changed if the previous primary had another one. A server can keep a
+    /// value that it failed to share before a crash, and the replicas must then get it.
+    fn compare_with_previous_primary(&mut self) {
+        let mut recorded = self.context.shared.settings_history.borrow().now.clone();
+        let cluster = self.cluster.get();
+        recorded.retain(|name, _| affects_expressions(name) && !cluster.contains_key(name));
+        self.process.last_seen.extend(recorded);
     }
 
     /// Shares the primary's changes with the cluster. Returns the cluster settings that it lacks.

@@ -7,8 +7,9 @@ use quorate_sql::{
 use crate::sql::alter::AlterStatement;
 use crate::sql::{SqlDialect, SqlToken, SqlTokenizer};
 
-const NUMBERING_CAUSE: &str = "Each would number the rows of this table without a key in its own order. Use `quorate alter`, \
-    or create a table with the new column and fill it with INSERT ... SELECT";
+const NUMBERING_CAUSE: &str = "Each would number the rows of this table without a key in its own order. Run it as a copy: \
+    alone and without other clauses, or with `quorate alter` if applications.alter_table is plain. If that is not possible, create \
+    a table with the new column, and fill it with INSERT ... SELECT";
 const CASCADE_CAUSE: &str = "ON UPDATE CASCADE from a non-unique key depends on the order in which the parent's rows are updated. \
     Give the parent a primary key";
 

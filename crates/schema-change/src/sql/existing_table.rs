@@ -41,7 +41,15 @@ impl TableSizeEstimate {
         }
         // The statistics show a small table, but its files are large. Either the rows were deleted,
         // or they were inserted so recently that the statistics do not include them yet.
-        let analyze = format!("ANALYZE LOCAL TABLE {}", estimate.name.quoted());
+        estimate.refresh(session).await
+    }
+
+    /// Updates the table's statistics, unless it is locked, and returns the new estimate.
+    ///
+    /// # Errors
+    /// Fails if the table does not exist.
+    pub async fn refresh(self, session: &mut AdminSession) -> Result<Self, AlterError> {
+        let analyze = format!("ANALYZE LOCAL TABLE {}", self.name.quoted());
         session
             .run(ESTIMATE_ACTION, "SET SESSION lock_wait_timeout=1")
             .await?;
@@ -49,8 +57,8 @@ impl TableSizeEstimate {
         let restore_timeout = "SET SESSION lock_wait_timeout=31536000";
         session.run(ESTIMATE_ACTION, restore_timeout).await?;
         match analyzed {
-            Ok(_) => Self::from_statistics(session, table).await,
-            Err(_) => Ok(estimate),
+            Ok(_) => Self::from_statistics(session, &self.name).await,
+            Err(_) => Ok(self),
         }
     }
 

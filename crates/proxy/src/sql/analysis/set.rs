@@ -290,6 +290,15 @@ fn parse_assignment<'a, 't>(
         },
         [name] => (None, lowercase_name(name)?),
         [SqlToken::Word(scope), name] => (Some(scope.to_ascii_lowercase()), lowercase_name(name)?),
+        // A component's variable.
+        [
+            scope @ SqlToken::Word(word),
+            _,
+            SqlToken::Symbol(b'.'),
+            name,
+        ] if scope.is_any(&["global", "persist"]) => {
+            (Some(word.to_ascii_lowercase()), lowercase_name(name)?)
+        }
         _ => return None,
     };
     let scope = match scope.as_deref() {

@@ -73,7 +73,7 @@ impl<'w> SchemaChangeJob<'w> {
     ) -> Result<Self, SchemaChangeError> {
         let mut session = worker.open_copy_session().await?;
         let alteration = change.alteration();
-        let size = TableSizeEstimate::find(&mut session, &change.table_name()).await?;
+        let mut size = TableSizeEstimate::find(&mut session, &change.table_name()).await?;
         let resumed = match change.expected.clone() {
             Some(expected) => {
                 let started_s = change.started_s;
@@ -94,6 +94,10 @@ impl<'w> SchemaChangeJob<'w> {
                 worker.create_shadow_table(&mut session, change).await??
             }
         };
+        if copy.numbers_rows() && size.is_small() {
+            // Outdated statistics would keep the chunks tiny while writers wait.
+            size = size.refresh(&mut session).await?;
+        }
         let partitions = copy.count_partitions(&mut session).await?;
         let unfinished = unsaved.unfinished;
         if unfinished.must_give_up() {

@@ -84,6 +84,7 @@ fn connector_settings_are_replayable() {
 fn global_and_one_time_settings_are_not_replayed() {
     for text in [
         "SET GLOBAL max_connections = 5",
+        "SET GLOBAL validate_password.length = 12",
         "SET PERSIST x = 5, @@global.y = 6",
         "SET PASSWORD = 'x'",
         "SET DEFAULT ROLE ALL TO app",
