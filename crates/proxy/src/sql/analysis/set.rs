@@ -102,7 +102,13 @@ pub(super) fn analyze_set<'t>(tokens: impl Iterator<Item = SqlToken<'t>>) -> Ses
     if is(0, "password") || is(0, "default") && is(1, "role") {
         return SessionStateEffect::Nothing;
     }
-    if is_assigned(1) || is_assigned(2) || tokens.len() < 2 || sets_charset(&tokens) {
+    let is_of_component = tokens.get(2) == Some(&SqlToken::Symbol(b'.')) && is_assigned(4);
+    if is_assigned(1)
+        || is_assigned(2)
+        || is_of_component
+        || tokens.len() < 2
+        || sets_charset(&tokens)
+    {
         return analyze_assignments(&tokens);
     }
     if is(0, "transaction") {
