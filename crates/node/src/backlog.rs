@@ -224,6 +224,7 @@ impl BacklogTracker {
             let lag = server.successor_lag.map(|transactions| ReplicaLag {
                 transactions,
                 apply_time: estimate.reducible,
+                is_in_long_statement: estimate.is_in_long_statement,
             });
             self.flow.lock().update(lag, now);
             let mut own = LocalApplyBacklog::default();

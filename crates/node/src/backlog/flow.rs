@@ -34,6 +34,8 @@ const ACK_RATE_MIN: f64 = 0.5;
 pub(crate) struct ReplicaLag {
     pub(crate) transactions: u64,
     pub(crate) apply_time: Duration,
+    /// Whether the replica is executing long DDL, which no slower writer shortens.
+    pub(crate) is_in_long_statement: bool,
 }
 
 pub(crate) struct FlowController {
@@ -99,9 +101,15 @@ impl FlowController {
             Some(lag) if !limit.is_zero() => lag.apply_time.div_duration_f64(limit),
             _ => 0.0,
         };
-        let rate = self.pacing_rate(level, now);
+        let mut rate = self.pacing_rate(level, now);
+        let (mut level, mut behind) = (level, lag.map_or(0, |lag| lag.transactions));
+        if lag.is_some_and(|lag| lag.is_in_long_statement) {
+            // At the replica's speed, the backlog grows only as fast as the statement's remaining time shrinks.
+            rate = rate.map(|rate| rate.max(1.0));
+            (level, behind) = (0.0, 0);
+        }
         self.throttle.refill(rate.map(|rate| elapsed.mul_f64(rate)));
-        let for_count = count_delay(&self.config, lag.map_or(0, |lag| lag.transactions));
+        let for_count = count_delay(&self.config, behind);
         let for_backlog = self.backlog_delay(level, elapsed);
         self.ack_delay.set(for_count.max(for_backlog));
     }
@@ -178,9 +186,26 @@ mod tests {
         let lag = ReplicaLag {
             transactions,
             apply_time: Duration::from_secs_f64(backlog_s),
+            is_in_long_statement: false,
         };
         flow.update(Some(lag), flow.updated_at + TICK);
         flow.ack_delay.get()
+    }
+
+    #[test]
+    fn long_statement_paces_heavy_connections_and_delays_no_ack() {
+        let mut flow = flow("max_behind_transactions = 1000");
+        let lag = ReplicaLag {
+            transactions: 5000,
+            apply_time: Duration::from_secs(9),
+            is_in_long_statement: true,
+        };
+        for _ in 0..50 {
+            flow.on_accepted(None, 4 * TICK, 4 * TICK);
+            flow.update(Some(lag), flow.updated_at + TICK);
+            assert_eq!(flow.ack_delay.get(), Duration::ZERO);
+        }
+        assert!(flow.lagged_at.is_some());
     }
 
     #[test]

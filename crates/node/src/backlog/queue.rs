@@ -34,9 +34,10 @@ pub(super) struct BacklogEstimate {
     pub(super) remaining: Duration,
     /// The table that causes most of the remaining time.
     pub(super) table: Option<TableName>,
-    /// The part of the remaining time that flow control can reduce. Zero while the applier is stalled or executes a long
-    /// statement: slowing the primary does not help it then.
+    /// The remaining time without that of long statements. Zero while the applier is stalled: slowing the primary does not
+    /// help it then.
     pub(super) reducible: Duration,
+    pub(super) is_in_long_statement: bool,
 }
 
 /// The cost of a transaction that entered the backlog, without its long statements.
@@ -242,14 +243,17 @@ impl ApplyBacklog {
         }
         let heaviest = by_table.into_iter().max_by(|a, b| a.1.total_cmp(&b.1));
         let table = heaviest.and_then(|(table, _)| table);
-        let is_stalled = head.long_statements_s > 0.0 || elapsed_s > STALL_S + 4.0 * head_s;
+        let is_in_long_statement = head.long_statements_s > 0.0;
+        let reducible_s = match is_in_long_statement {
+            true => remaining_s - long_statements_s - head_left_s,
+            false if elapsed_s > STALL_S + 4.0 * head_s => 0.0,
+            false => remaining_s - long_statements_s,
+        };
         BacklogEstimate {
             remaining: seconds(remaining_s),
             table: table.filter(|name| !name.table.is_empty()).cloned(),
-            reducible: match is_stalled {
-                true => Duration::ZERO,
-                false => seconds(remaining_s - long_statements_s),
-            },
+            reducible: seconds(reducible_s),
+            is_in_long_statement,
         }
     }
 
@@ -388,7 +392,9 @@ impl UnappliedTransactionBatch {
 /// a replica just as much. The result is limited, because that time may also have been idle.
 fn unexplained_seconds(outline: TransactionOutline, modelled_s: f64) -> f64 {
     const MODEL_ERROR_MAX: f64 = 4.0;
-    (outline.duration_s - modelled_s).clamp(0.0, MODEL_ERROR_MAX * modelled_s)
+    /// The binlog has a transaction's start in whole seconds. That error would add up over the batches of a job.
+    const START_RESOLUTION_S: f64 = 1.0;
+    (outline.duration_s - START_RESOLUTION_S - modelled_s).clamp(0.0, MODEL_ERROR_MAX * modelled_s)
 }
 
 fn seconds(seconds: f64) -> Duration {

@@ -129,6 +129,28 @@ fn large_transaction_counts_before_it_is_read_and_by_its_time_on_the_primary() {
 }
 
 #[test]
+fn whole_seconds_of_the_binlog_do_not_add_up_over_a_batch_job() {
+    let (mut backlog, start) = (ApplyBacklog::default(), Instant::now());
+    let mut modelled = Duration::ZERO;
+    for number in 1..=200 {
+        let duration_s = 0.08 + (number % 10) as f64 / 10.0;
+        let bytes = 1_100_000;
+        backlog.announce(Some((
+            gtid(number),
+            TransactionOutline { bytes, duration_s },
+        )));
+        modelled += backlog
+            .push(gtid(number), deletes("t", 10_000, 5), start)
+            .estimated;
+    }
+    assert_within_factor(
+        1.1,
+        backlog.estimate(start).remaining,
+        modelled.as_secs_f64(),
+    );
+}
+
+#[test]
 fn lock_wait_after_the_first_row_is_not_extrapolated() {
     let (mut backlog, start) = (ApplyBacklog::default(), Instant::now());
     backlog.push(gtid(1), deletes("t", 10_000, 4), start);
@@ -139,7 +161,7 @@ fn lock_wait_after_the_first_row_is_not_extrapolated() {
 }
 
 #[test]
-fn long_statement_takes_as_long_as_on_the_primary_and_suspends_flow_control() {
+fn long_statement_takes_as_long_as_on_the_primary_and_only_later_work_is_reducible() {
     let (mut backlog, start) = (ApplyBacklog::default(), Instant::now());
     let alter = TransactionApplyCost {
         long_statements_s: 90,
@@ -151,7 +173,8 @@ fn long_statement_takes_as_long_as_on_the_primary_and_suspends_flow_control() {
     let estimate = backlog.estimate(after(start, 30.0));
     assert_within_factor(1.05, estimate.remaining, 61.0);
     assert_eq!(estimate.table, Some(TableName::new("app", "t")));
-    assert_eq!(estimate.reducible, Duration::ZERO);
+    assert!(estimate.is_in_long_statement);
+    assert_within_factor(1.2, estimate.reducible, 0.8);
     // The statement is overdue.
     assert_within_factor(1.05, backlog.estimate(after(start, 200.0)).remaining, 51.0);
 }
