@@ -65,6 +65,8 @@ pub struct Chaos {
     /// Time from which to add the removed member back. `None` if no removal is outstanding.
     rejoin_at: Option<Duration>,
     disks: DiskFaultState,
+    /// Chooses the changes of priorities and the drains. Only half of the seeds have them.
+    placements: Option<Random>,
     pub faults: Faults,
 }
 
@@ -82,6 +84,9 @@ impl Chaos {
                 lost: None,
                 copy: None,
             },
+            placements: seed
+                .is_multiple_of(2)
+                .then(|| Random::new(seed ^ 0x91ac_e3e7)),
             faults: Faults::default(),
         }
     }
@@ -110,6 +115,7 @@ impl Chaos {
                 self.rejoin_at = None;
             }
             if now >= self.next_fault_at {
+                self.change_placement(cluster);
                 self.inject_fault(cluster);
                 self.next_fault_at = now + self.random.between(ms(300), ms(4000));
             }
@@ -119,6 +125,18 @@ impl Chaos {
             cluster.run_for(ms(20))?;
         }
         Ok(())
+    }
+
+    fn change_placement(&mut self, cluster: &mut Cluster) {
+        let Some(random) = &mut self.placements else {
+            return;
+        };
+        let node = *random.pick(&cluster.nodes());
+        match random.below(6) {
+            0 | 1 => cluster.place_member(node, Some(*random.pick(&[0, 50, 100])), None),
+            kind @ 2..=4 => cluster.place_member(node, None, Some(kind == 2)),
+            _ => cluster.lift_hold(),
+        }
     }
 
     fn heal(&mut self, cluster: &mut Cluster, action: FaultRecoveryAction) {

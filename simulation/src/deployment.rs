@@ -19,6 +19,8 @@ pub use report::DeploymentRun;
 pub struct Deployment {
     voters: u64,
     witnesses: BTreeSet<NodeId>,
+    /// The priority of each server, in the order of their ids. Empty if they are equal.
+    priorities: Vec<u32>,
     round_trip: Duration,
     /// The links with another round-trip time, with the lower node first.
     links: BTreeMap<(NodeId, NodeId), Duration>,
@@ -59,4 +61,6 @@ struct Fault {
     writes_resume_within: Option<Duration>,
     writes_stop: Option<bool>,
     primary_stays: Option<bool>,
+    /// The nodes of which one must be the primary when the fault ends. Empty for any.
+    primary_among: Vec<NodeId>,
 }

@@ -163,6 +163,9 @@ async fn start(world: &SharedSimulationState, node: NodeId) -> Result<Node, Erro
     config.timing = world
         .with(|state| state.timing.clone())
         .unwrap_or(config.timing);
+    // A deployment moves the primary itself, so that it measures only its faults.
+    let is_deployment = world.with(|state| state.timing.is_some());
+    config.placement.return_after = Duration::from_secs(u64::from(!is_deployment));
     // A repair writes its request to keep the previous data into the real directory.
     std::fs::create_dir_all(config.mysql_dir())?;
     let settings = quorate_mysqld::MysqldSettings::new(

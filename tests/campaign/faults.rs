@@ -16,6 +16,7 @@ use crate::clones::CloneCauses;
 use crate::images::DiskImages;
 use crate::load::ClientHistory;
 use crate::long_reads;
+use crate::placement;
 use crate::prediction::{FailoverPrediction, WriteOutage};
 
 /// A kind of fault. "Sidecar" is the `quorate` process, "server" is its mysqld, and "node" is both.
@@ -43,6 +44,10 @@ pub(crate) enum FaultKind {
     WipeData,
     WipeNode,
     Switchover,
+    /// Gives the node the highest priority, and its peer the lowest.
+    Prefer,
+    /// Lasts until the end of the round.
+    Drain,
     FullDisk,
 }
 
@@ -81,6 +86,8 @@ const COMMON_FAULTS: &[FaultKind] = &[
     FaultKind::CutPair,
     FaultKind::SlowLinks,
     FaultKind::Switchover,
+    FaultKind::Prefer,
+    FaultKind::Drain,
 ];
 
 /// The disk losses that mixed rounds choose from. A round has at most one, so that all other copies
@@ -437,6 +444,8 @@ impl FaultInjector {
             FaultKind::CutPair
                 | FaultKind::SlowLinks
                 | FaultKind::Switchover
+                | FaultKind::Prefer
+                | FaultKind::Drain
                 | FaultKind::TermSidecar
         );
         if disrupts_primary
@@ -553,6 +562,8 @@ async fn apply_fault(
         }
         FaultKind::FullDisk => log_disks[&node].fill(),
         FaultKind::Switchover => request_switchover(cluster, peer, node).await,
+        FaultKind::Prefer => placement::prefer(cluster, node, peer).await,
+        FaultKind::Drain => placement::drain(cluster, node).await,
     }
     Ok(())
 }
@@ -672,7 +683,9 @@ pub(crate) async fn undo_fault(
         FaultKind::KillServer
         | FaultKind::KillAllServers
         | FaultKind::TermServer
-        | FaultKind::Switchover => {}
+        | FaultKind::Switchover
+        | FaultKind::Prefer
+        | FaultKind::Drain => {}
         FaultKind::FullDisk => recover_from_full_disk(cluster.node_mut(node), &log_disks[&node]),
         FaultKind::KillSidecar
         | FaultKind::KillNode

@@ -19,6 +19,7 @@ mod images;
 mod load;
 mod long_reads;
 mod machine_load;
+mod placement;
 mod prediction;
 mod recovery;
 mod registers;

@@ -10,6 +10,7 @@ use crate::clones::CloneAudit;
 use crate::convergence;
 use crate::event_states::DormantEvents;
 use crate::load::{BaseLoad, LoadLevel};
+use crate::placement;
 use crate::recovery::check_logs_for_bugs;
 use crate::round_plan::RoundPlan;
 use crate::runner::ChaosTest;
@@ -53,6 +54,9 @@ impl ChaosTest {
         if checked.is_ok() {
             let check = async |root: &mut SqlClient| events.check(root).await;
             checked = self.retry_as_root(check).await;
+        }
+        if checked.is_ok() {
+            checked = placement::check_and_reset(&self.cluster).await;
         }
         // The logs often name the cause of another violation, so all are reported together.
         let clones = audit.check(&self.cluster, &self.faults.clone_causes);

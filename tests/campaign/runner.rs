@@ -171,7 +171,7 @@ fn binary_path(args: &Args) -> String {
 }
 
 fn cluster_options(args: &Args, shim: Option<&DiskFaultShim>) -> ClusterOptions {
-    let mut config = RETENTION_CONFIG.to_owned();
+    let mut config = format!("{RETENTION_CONFIG}[placement]\nreturn_after_s = 1\n");
     if !args.pass_through {
         config += "[applications]\nalter_table = \"online_or_plain\"\nplain_alter_max_ms = 0\n";
     }

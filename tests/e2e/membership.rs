@@ -1,4 +1,5 @@
 //! Adding, removing and identifying nodes.
 
 mod add_node;
+mod placement;
 mod wrong_directory;

@@ -35,6 +35,13 @@ impl Cluster {
         args
     }
 
+    /// Runs `quorate members COMMAND --id NODE`, where `command` may include options.
+    pub async fn change_member(&self, node: NodeId, command: &str) -> Result<String, String> {
+        let line = format!("members {command} --id {node}");
+        self.run_command(node, &Vec::from_iter(line.split(' ')))
+            .await
+    }
+
     /// Switches the primary over to the node `to`, and waits until that node is the primary.
     pub async fn switch_over(&self, to: NodeId) {
         let target = to.to_string();

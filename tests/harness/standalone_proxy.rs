@@ -26,6 +26,7 @@ pub struct ProxyProcess {
     pub read_write: u16,
     pub read_only: u16,
     pub split: u16,
+    pub reporting: u16,
     pub http: u16,
     /// The read-write socket.
     pub socket: PathBuf,
@@ -117,8 +118,8 @@ impl Cluster {
         more_ports: [Vec<u16>; 3],
         identity: Option<(PathBuf, PathBuf)>,
     ) -> ProxyProcess {
-        let [read_write, read_only, split, http] = free_ports(4)[..] else {
-            panic!("expected four ports")
+        let [read_write, read_only, split, reporting, http] = free_ports(5)[..] else {
+            panic!("expected five ports")
         };
         let [more_writes, more_reads, more_split] = more_ports.map(|ports| {
             let addresses = ports.iter().map(|port| format!("'127.0.0.1:{port}'"));
@@ -139,7 +140,8 @@ impl Cluster {
             "{ca}\ncert = {cert:?}\nkey = {key:?}\ndir = {dir:?}\n[listen]\n\
              read_write = ['127.0.0.1:{read_write}', {socket:?}, {more_writes}]\n\
              read_only = ['127.0.0.1:{read_only}', {more_reads}]\n\
-             read_write_split = ['127.0.0.1:{split}', {more_split}]\nhttp = '127.0.0.1:{http}'\n[nodes]\n"
+             read_write_split = ['127.0.0.1:{split}', {more_split}]\n\
+             reporting = '127.0.0.1:{reporting}'\nhttp = '127.0.0.1:{http}'\n[nodes]\n"
         );
         let mut relays = BTreeMap::new();
         for &id in nodes {
@@ -166,6 +168,7 @@ impl Cluster {
             read_write,
             read_only,
             split,
+            reporting,
             http,
             socket,
             config_file,

@@ -1,3 +1,5 @@
 //! Tests of adding, removing and identifying nodes.
 
 mod add_and_remove;
+mod remote_node;
+mod reporting_replica;

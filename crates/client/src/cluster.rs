@@ -16,4 +16,5 @@ pub(crate) mod protocol_probe;
 pub mod schema_change;
 pub mod status;
 pub mod status_text;
+pub mod switchover;
 pub mod wait;

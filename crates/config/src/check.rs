@@ -14,8 +14,8 @@ use super::hooks::make_absolute;
 use super::problem::line_column;
 use super::{
     ApplicationPortsConfig, Config, ConfigProblem, FlowControlConfig, HooksConfig, ListenConfig,
-    LogConfig, MysqldConfig, PeerAddressOverride, PeerConfig, ReadOnlyConfig, RepairConfig,
-    RetentionConfig, TimingConfig, TlsConfig, VerifyConfig,
+    LogConfig, MysqldConfig, PeerAddressOverride, PeerConfig, PlacementConfig, ReadOnlyConfig,
+    RepairConfig, RetentionConfig, TimingConfig, TlsConfig, VerifyConfig,
 };
 
 /// Upper limit for `flow_control.delay_max_ms`, the time by which a commit may be delayed.
@@ -47,6 +47,8 @@ struct RawConfig {
     applications: ApplicationPortsConfig<String>,
     #[serde(default)]
     timing: TimingConfig,
+    #[serde(default)]
+    placement: PlacementConfig,
     #[serde(default)]
     read_only: ReadOnlyConfig,
     #[serde(default)]
@@ -171,6 +173,9 @@ impl ConfigValidator<'_> {
         if raw.node == 0 {
             self.report("node", "is 0, but node ids start at 1");
         }
+        if raw.witness && raw.placement.reporting {
+            self.report("placement.reporting", "is not allowed on a witness");
+        }
         let mut peer_ids = raw.peers.keys().filter_map(|id| id.parse::<u64>().ok());
         if raw.auto_bootstrap && (raw.witness || raw.learner) && peer_ids.all(|id| id >= raw.node) {
             self.report(
@@ -191,7 +196,8 @@ impl ConfigValidator<'_> {
         }
     }
 
-    fn build_config(&mut self, raw: RawConfig, base_dir: &Path) -> Option<Config> {
+    fn build_config(&mut self, mut raw: RawConfig, base_dir: &Path) -> Option<Config> {
+        raw.learner |= raw.placement.reporting;
         self.check_node_id(&raw);
         let listen = self.parse_listen(&raw.listen);
         let mut peers = self.parse_peers(&raw.peers);
@@ -250,6 +256,7 @@ impl ConfigValidator<'_> {
             }),
             applications: raw.applications.resolve(base_dir),
             timing: raw.timing,
+            placement: raw.placement,
             read_only: raw.read_only,
             flow_control: raw.flow_control,
             repair: raw.repair,

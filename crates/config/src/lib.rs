@@ -9,6 +9,7 @@ mod applications;
 mod check;
 mod flow_control;
 mod hooks;
+mod placement;
 mod problem;
 mod read;
 mod recorded_peers;
@@ -22,6 +23,7 @@ mod units;
 pub use applications::{AlterTablePolicy, ApplicationPortsConfig, HostRestrictions};
 pub use flow_control::FlowControlConfig;
 pub use hooks::HooksConfig;
+pub use placement::PlacementConfig;
 pub use problem::{ConfigLoadError, ConfigProblem};
 pub use retention::RetentionConfig;
 pub use secrets::{Secrets, SecretsError};
@@ -78,6 +80,7 @@ pub struct Config {
     pub tls: Option<TlsConfig>,
     pub applications: ApplicationPortsConfig,
     pub timing: TimingConfig,
+    pub placement: PlacementConfig,
     pub read_only: ReadOnlyConfig,
     pub flow_control: FlowControlConfig,
     pub repair: RepairConfig,

@@ -20,7 +20,7 @@ use quorate_proxy::WriteThrottle;
 use quorate_replication::{CommittedLog, SemiSyncAckDelay};
 use quorate_types::{
     AcceptedTransaction, ClusterView, GtidSet, LogIndex, LogReadError, NodeId, NodeView, Role,
-    TakeoverPurpose, TransactionFragmentCursor,
+    TransactionFragmentCursor,
 };
 use tokio::time::Instant;
 
@@ -284,7 +284,7 @@ impl<N: Net, H: Host> PeriodicCheck<N, H> for BacklogInspection {
 fn successor(view: &ClusterView) -> Option<&NodeView> {
     // Unlike the reported lag, this never ranks an older report above a newer one.
     let backlog = |node: &NodeView| u64::MAX - node.executed.count();
-    Some(view.best_successor(TakeoverPurpose::Prediction, backlog)?.1)
+    view.fastest_successor(backlog)
 }
 
 /// The number of transactions that each server has executed, and when that last grew.

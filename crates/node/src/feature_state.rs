@@ -8,7 +8,7 @@ pub(crate) mod unchecked_tables;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_types::{DiscardedTransactions, FollowStatus, NodeId, SchemaChangeProgress};
+use quorate_types::{DiscardedTransactions, Epoch, FollowStatus, NodeId, SchemaChangeProgress};
 use tokio::sync::{Notify, watch};
 
 use self::backlog::LocalApplyBacklog;
@@ -50,6 +50,8 @@ pub(crate) struct FeatureState {
     /// The state in the peers' current status reports. It is never older than the cluster view.
     pub(crate) peer_states: watch::Sender<PeerStates>,
     pub(crate) proxies: ConnectedProxies,
+    /// The epoch in which an operator wants this node to remain the primary, whatever the priorities.
+    pub(crate) held_epoch: watch::Sender<Option<Epoch>>,
 }
 
 impl FeatureState {

@@ -29,6 +29,7 @@ mod node;
 pub mod outcome;
 mod password_cache;
 mod peer_silence;
+mod placement;
 mod ports;
 mod proposal_analysis;
 mod proxies;

@@ -282,9 +282,19 @@ pub(crate) fn start_proxy<N: Net>(
     if let Some(split) = ports.split {
         tasks.spawn_on(&context.runtimes.sessions, proxy.clone().run_split(split));
     }
+    let read_only = match config.placement.reporting {
+        true => {
+            tasks.spawn_on(
+                &context.runtimes.sessions,
+                proxy.clone().run_reporting(ports.read_only),
+            );
+            None
+        }
+        false => Some(ports.read_only),
+    };
     tasks.spawn_on(
         &context.runtimes.sessions,
-        proxy.run(ports.read_write, ports.read_only),
+        proxy.run(ports.read_write, read_only),
     );
     if context.frontend.keeps_sessions {
         tasks.spawn(password_cache::sync_passwords(

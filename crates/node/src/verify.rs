@@ -310,12 +310,17 @@ impl ConsistencyChecker {
             match node.role {
                 _ if *id == self.context.node() => {}
                 Role::Witness => {}
-                Role::Replica if node.healthy => replicas.push(*id),
+                Role::Replica if node.healthy && !node.is_lagging_reporting_replica() => {
+                    replicas.push(*id)
+                }
                 role => skipped.push(TableComparison {
                     node: *id,
                     kind: MarkKind::Rows,
                     table: String::new(),
                     result: TableComparisonResult::NotCompared(match role {
+                        Role::Replica if node.healthy => {
+                            "the reporting replica is lagging".to_owned()
+                        }
                         Role::Replica => format!("the replica is not healthy: {}", node.message),
                         role => {
                             format!("the node is not serving as a replica (its role is {role})")

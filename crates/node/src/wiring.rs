@@ -43,6 +43,7 @@ use crate::interruptions::NodeInterruptions;
 use crate::monitor;
 use crate::outcome::service::{CommitOutcomeService, router as outcome_router};
 use crate::password_cache::LocalAccountLookup;
+use crate::placement::keep_primary_placed;
 use crate::ports::{ProxyServices, start_gate, start_proxy};
 use crate::proposal_analysis::ProposalAnalysis;
 use crate::settings::shared_settings::SettingsSynchronizer;
@@ -136,6 +137,7 @@ pub(crate) fn start_components<N: Net, H: Host>(
     let status = ClusterViewBuilder::start(local_view.clone(), reports, context, tasks);
     let membership = MembershipController::start(context, tasks);
     ClusterJoinTask::start(context, &membership, tasks);
+    tasks.spawn(keep_primary_placed(context.clone()));
     tasks.spawn(member_file::keep_current(context.clone()));
 
     // The gRPC, health check and HTTP endpoints.

@@ -67,7 +67,7 @@ use crate::packets::protocol::COM_BINLOG_DUMP;
 use crate::pump::ForwardingStopReason;
 use crate::rare_event::rare_event;
 pub(crate) use drain::refusal_message;
-use drain::{Departure, SessionActivity, SessionDrain, not_executed_message};
+use drain::{Departure, SessionActivity, SessionDrain};
 use error::{CloseReason, Interrupt, MigrationError};
 use first_login::FirstLogin;
 use migration::Migration;
@@ -91,7 +91,7 @@ pub(crate) async fn serve_session(
     port: PortKind,
     may_reserve: bool,
 ) {
-    if let PortKind::ReadOnly(Some(freshness)) = &port {
+    if let Some(freshness) = port.read_only_freshness() {
         freshness.mark_has_read();
     }
     let metrics = port.metrics(proxy);
@@ -462,7 +462,7 @@ impl<'s, 'p> ClientSession<'s, 'p> {
         }
         let activity = drain::activity(self.relay);
         let is_idle = matches!(activity, SessionActivity::Idle | SessionActivity::Pinned);
-        let stopped = self.drain.stopped_server(self.relay.server.served_by);
+        let stopped = self.drain.explain_loss(self.relay.server.served_by);
         // Between commands, a migration sends nothing to the client, so it can be dropped.
         let migrated = tokio::select! {
             biased;
@@ -470,8 +470,7 @@ impl<'s, 'p> ClientSession<'s, 'p> {
             migrated = self.migration.migrate(self.relay, &mut self.pending) => migrated,
         };
         match (migrated, stopped) {
-            (Err(CloseReason::NotMigrated(obstacle)), Some(node)) if is_idle => {
-                let text = not_executed_message(node);
+            (Err(CloseReason::NotMigrated(obstacle)), Some(text)) if is_idle => {
                 let text = format!("{text} The session could not be migrated: {obstacle}.");
                 Err(CloseReason::NotExecuted(text))
             }

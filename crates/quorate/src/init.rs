@@ -13,7 +13,7 @@ mod operations;
 mod report;
 mod source;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{ErrorKind, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 
@@ -25,6 +25,7 @@ use quorate_client::files::hosts::{self, NodeIdHostAndRole};
 use quorate_client::files::password::DRILL_PASSWORD_FILE;
 use quorate_client::output::json::OutputArgs;
 use quorate_config::Secrets;
+use quorate_types::Priority;
 use report::GeneratedClusterFilesReport;
 use source::SourceServer;
 use source::instructions::{ACCOUNTS_FILE, FOLLOWER_FILE, LOCAL_PROXY};
@@ -58,6 +59,9 @@ pub(crate) struct InitArgs {
     /// machine, and lets a cluster with two servers keep a majority.
     #[arg(long, value_name = "HOST")]
     witness: Option<String>,
+    /// The priority with which a host becomes the primary, from 0 (only if no other can) to 100. Can be repeated [default: 50].
+    #[arg(long, value_name = "HOST=NUMBER", value_delimiter = ',', conflicts_with_all = ["add", "add_witness"])]
+    priority: Vec<String>,
     /// Allow a Prometheus server on another machine to scrape the nodes, and write its
     /// configuration and alert rules to the `prometheus` directory. The dashboard and metrics are
     /// then served on the network over HTTPS with client certificates, instead of over HTTP on
@@ -86,6 +90,7 @@ pub(crate) struct InitArgs {
 #[derive(Default)]
 struct ClusterPlan<'a> {
     machines: &'a [NodeIdHostAndRole],
+    priorities: BTreeMap<u64, Priority>,
     prometheus: bool,
     proxies: &'a [String],
     /// The server whose configuration it takes over, and the file that describes that server.
@@ -102,6 +107,7 @@ pub(crate) async fn run(args: &InitArgs) -> anyhow::Result<()> {
         false => (args.hosts.clone(), args.witness.clone()),
     };
     let machines = hosts::parse_new_cluster(&hosts, witness.as_deref())?;
+    let priorities = hosts::parse_priorities(&args.priority, &machines)?;
     let mut names = Vec::from_iter(args.proxy.iter().map(String::as_str));
     names.extend(args.from.as_ref().map(|_| LOCAL_PROXY));
     ensure!(
@@ -121,6 +127,7 @@ pub(crate) async fn run(args: &InitArgs) -> anyhow::Result<()> {
     };
     let plan = ClusterPlan {
         machines: &machines,
+        priorities,
         prometheus: args.prometheus,
         proxies: &args.proxy,
         source: source.as_ref().zip(args.from.as_deref()),

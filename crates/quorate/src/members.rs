@@ -1,20 +1,26 @@
-//! `quorate members`: lists, adds, promotes and removes cluster members.
+//! `quorate members`: lists, adds, promotes, drains and removes cluster members.
 
 mod report;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use anyhow::bail;
 use clap::Subcommand;
 use quorate_client::cluster::address::NodeAddressArgs;
-use quorate_client::cluster::members::{change_members, fetch_members};
+use quorate_client::cluster::members::{change_members, fetch_members, require_placement};
 use quorate_client::cluster::status::fetch;
 use quorate_client::output::json::OutputArgs;
 use quorate_net::Endpoint;
-use quorate_types::{Incarnation, Member, NodeId, Standing};
-use quorate_wire::v1::AddMember;
+use quorate_types::{Incarnation, Member, NodeId, Priority, Standing};
 use quorate_wire::v1::change_member_request::Change;
+use quorate_wire::v1::{AddMember, PlaceMember};
 use report::{MemberList, MembershipChangeKind, MembershipChangeReport};
+use tokio::time::{Instant, sleep};
+
+/// How long a drain waits for the switchover, which may first need a consistency check.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MembersCommand {
@@ -23,6 +29,9 @@ pub(crate) enum MembersCommand {
     Add(AddArgs),
     Promote(MemberArgs),
     Remove(RemoveArgs),
+    Set(SetArgs),
+    Drain(DrainArgs),
+    Undrain(UndrainArgs),
 }
 
 #[derive(Debug, clap::Args)]
@@ -88,6 +97,37 @@ pub(crate) struct RemoveArgs {
     pub(crate) yes: bool,
 }
 
+/// Set the priority with which a node becomes the primary.
+///
+/// A failover chooses the highest priority among the servers that can take over promptly. The primary moves to a node with
+/// a higher priority once the cluster has been stable for `placement.return_after_s`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct SetArgs {
+    #[command(flatten)]
+    member: MemberArgs,
+    /// From 0 (only if no other server can take over) to 100. Nodes start with 50.
+    #[arg(long, value_name = "NUMBER", allow_negative_numbers = true)]
+    priority: Priority,
+}
+
+/// Take a node out of service, without losing its vote.
+///
+/// Its server keeps replicating, but gets no reads, and is the primary only if no other can be. Sessions leave the server
+/// between transactions, and the node's checks for load balancers fail. If it is the primary, the command waits for a
+/// switchover.
+#[derive(Debug, clap::Args)]
+pub(crate) struct DrainArgs {
+    #[command(flatten)]
+    member: MemberArgs,
+}
+
+/// Bring a drained node back into service.
+#[derive(Debug, clap::Args)]
+pub(crate) struct UndrainArgs {
+    #[command(flatten)]
+    member: MemberArgs,
+}
+
 pub(crate) async fn run(command: MembersCommand) -> anyhow::Result<()> {
     match command {
         MembersCommand::List(args) => list(&args).await,
@@ -104,6 +144,42 @@ pub(crate) async fn run(command: MembersCommand) -> anyhow::Result<()> {
             request_change(&args.at, Change::Promote(args.id), args.output).await
         }
         MembersCommand::Remove(args) => remove(&args).await,
+        MembersCommand::Set(args) => place(&args.member, Some(args.priority), None).await,
+        MembersCommand::Drain(args) => place(&args.member, None, Some(true)).await,
+        MembersCommand::Undrain(args) => place(&args.member, None, Some(false)).await,
+    }
+}
+
+async fn place(
+    args: &MemberArgs,
+    priority: Option<Priority>,
+    is_drained: Option<bool>,
+) -> anyhow::Result<()> {
+    require_placement(&fetch_members(&args.at).await?)?;
+    let place = PlaceMember {
+        node: args.id,
+        priority: priority.map(Into::into),
+        is_drained,
+    };
+    request_change(&args.at, Change::Place(place), args.output).await
+}
+
+/// Waits until a node other than the drained `node` serves as the primary, and returns it.
+async fn wait_for_other_primary(at: &NodeAddressArgs, node: u64) -> anyhow::Result<u64> {
+    let deadline = Instant::now() + DRAIN_TIMEOUT;
+    loop {
+        let nodes = fetch(at)
+            .await
+            .map(|status| status.nodes)
+            .unwrap_or_default();
+        match nodes.iter().find(|it| it.role == "primary") {
+            Some(primary) if primary.id != node => return Ok(primary.id),
+            _ if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
+            _ => bail!(
+                "node {node} is drained, but no other node has become the primary yet. That happens as soon as one can \
+                 take over; `quorate status` shows the obstacle"
+            ),
+        }
     }
 }
 
@@ -146,11 +222,22 @@ async fn request_change(
         Change::Add(add) => (MembershipChangeKind::Add, add.node),
         Change::Promote(node) => (MembershipChangeKind::Promote, *node),
         Change::Remove(node) => (MembershipChangeKind::Remove, *node),
+        Change::Place(place) => match place.is_drained {
+            Some(true) => (MembershipChangeKind::Drain, place.node),
+            Some(false) => (MembershipChangeKind::Undrain, place.node),
+            None => (MembershipChangeKind::Set, place.node),
+        },
+        Change::HoldsPrimary(_) => unreachable!("only `quorate switchover` lifts a hold"),
     };
+    let mut message = change_members(at, change).await?;
+    if matches!(action, MembershipChangeKind::Drain) {
+        let primary = wait_for_other_primary(at, node).await?;
+        message += &format!(", and node {primary} is the primary");
+    }
     let report = MembershipChangeReport {
         action,
         node,
-        message: change_members(at, change).await?,
+        message,
     };
     output.print(&report, |report| format!("{}\n", report.message))
 }

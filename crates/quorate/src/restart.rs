@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use quorate_client::cluster::address::NodeAddressArgs;
+use quorate_client::cluster::switchover::{has_preferred_replica, switch_over};
 use quorate_client::cluster::wait::unhealthy_reason;
 use quorate_client::cluster::{admin, status};
 use quorate_client::output::json::OutputArgs;
@@ -22,11 +23,11 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 const DOWN_TIME_MAX: Duration = Duration::from_secs(30);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Restart all nodes one at a time, with one switchover.
+/// Restart all nodes one at a time, with the primary last.
 ///
 /// First checks the config file of every node, and restarts none if one has an error. Each node and its mysqld restart
 /// only while all nodes are healthy, and the command stops at the first node that does not return. It can be interrupted
-/// and run again.
+/// and run again. At the end, the primary returns to a node with a higher priority, if there is one.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RestartArgs {
     /// Restart only the nodes whose config file or quorate binary has changed since their start.
@@ -83,7 +84,7 @@ pub(crate) async fn run(args: &RestartArgs) -> anyhow::Result<()> {
         .check_nodes(&status)
         .await
         .context("no node was restarted")?;
-    let mut restarted = Vec::new();
+    let (mut restarted, first_epoch) = (Vec::new(), status.epoch.clone());
     while let Some((&node, &start)) = remaining
         .iter()
         .min_by_key(|(id, _)| Some(**id) == status.primary)
@@ -108,6 +109,15 @@ pub(crate) async fn run(args: &RestartArgs) -> anyhow::Result<()> {
         status = restart.await.with_context(|| format!("stopped at node {node}, and left the remaining nodes running (see its log, and then run this command again)"))?;
         remaining.remove(&node);
         restarted.push(node);
+    }
+    if status.epoch != first_epoch && has_preferred_replica(&status) {
+        eprintln!("Switching over to a preferred node.");
+        match switch_over(&args.at, None).await {
+            Ok(reply) => status.primary = reply.primary,
+            Err(error) => {
+                eprintln!("warning: the primary is not on a preferred node yet: {error:#}")
+            }
+        }
     }
     let report = RestartReport {
         restarted,
@@ -137,7 +147,12 @@ impl RestartArgs {
     /// Returns the start counter of each node that is to be restarted.
     async fn check_nodes(&self, status: &StatusJson) -> anyhow::Result<BTreeMap<u64, u64>> {
         let (mut selected, mut problems) = (BTreeMap::new(), String::new());
-        for node in status.nodes.iter().map(|node| node.id) {
+        for node in &status.nodes {
+            if node.reporting && node.role == "down" {
+                eprintln!("Skipping the reporting replica {}, which is down.", node.id);
+                continue;
+            }
+            let node = node.id;
             eprintln!("Checking node {node}.");
             let reply = self
                 .send(RestartRequest {
@@ -182,7 +197,10 @@ impl RestartArgs {
                     ensure!(reply.start_counter != start, "node {node} is stopping");
                 }
                 let status = status::fetch(&self.at).await?;
-                let node = status.nodes.iter().find(|node| node.role == "down");
+                let node = status
+                    .nodes
+                    .iter()
+                    .find(|node| node.role == "down" && !node.reporting);
                 down = node.map(|node| node.id).filter(|_| restarting.is_none());
                 match unhealthy_reason(&status) {
                     Some(reason) => bail!(reason),

@@ -1,18 +1,13 @@
 //! `quorate switchover`: requests a planned change of primary.
 
-use std::time::Duration;
-
-use anyhow::{Context, bail};
 use quorate_client::cluster::address::NodeAddressArgs;
-use quorate_client::cluster::admin;
+use quorate_client::cluster::members::change_members;
+use quorate_client::cluster::status;
+use quorate_client::cluster::switchover::switch_over;
 use quorate_client::output::json::OutputArgs;
 use quorate_types::Epoch;
-use quorate_wire::v1::SwitchoverRequest;
+use quorate_wire::v1::change_member_request::Change;
 use serde::Serialize;
-
-/// Timeout of the request, far longer than a switchover takes. After it, only `quorate status` can
-/// show the outcome.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Switch the primary to another node without losing a commit.
 ///
@@ -23,9 +18,13 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(90);
 /// command waits for up to 45 seconds while writes continue.
 #[derive(Debug, clap::Args)]
 pub(crate) struct SwitchoverArgs {
-    /// ID of the node to make primary [default: the healthy replica with the least lag]
+    /// ID of the node to make primary. It stays the primary although another node has a higher priority [default: the
+    /// healthy replica with the highest priority, then the least lag]
     #[arg(long, value_name = "ID")]
     pub(crate) to: Option<u64>,
+    /// Do not switch over now, but let priorities decide again after a switchover with --to.
+    #[arg(long, conflicts_with = "to")]
+    lift_hold: bool,
     #[command(flatten)]
     pub(crate) at: NodeAddressArgs,
     #[command(flatten)]
@@ -46,19 +45,16 @@ impl SwitchoverReport {
 }
 
 pub(crate) async fn run(args: &SwitchoverArgs) -> anyhow::Result<()> {
-    let request = SwitchoverRequest {
-        to: args.to,
-        by: Some(admin::requester()),
-    };
-    let call = admin::call(&args.at, async |client| client.switchover(request).await);
-    let reply = tokio::time::timeout(REQUEST_TIMEOUT, call)
-        .await
-        .context("the switchover request timed out (run `quorate status` to see the outcome)")??;
-    // Every node forwards the request to the leader, so retrying on another node would not change a
-    // refusal.
-    if !reply.accepted {
-        bail!("refused: {}", reply.reason);
+    if args.lift_hold {
+        let message = change_members(&args.at, Change::HoldsPrimary(false)).await?;
+        let status = status::fetch(&args.at).await?;
+        let report = SwitchoverReport {
+            primary: status.primary.unwrap_or_default(),
+            epoch: status.epoch,
+        };
+        return args.output.print(&report, |_| format!("{message}\n"));
     }
+    let reply = switch_over(&args.at, args.to).await?;
     let report = SwitchoverReport {
         primary: reply.primary.or(args.to).unwrap_or_default(),
         epoch: reply.epoch.map(|epoch| Epoch::from(epoch).to_string()),

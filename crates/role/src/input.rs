@@ -69,44 +69,21 @@ pub struct LastAppliedPrimary {
     pub epoch: Option<(Epoch, NodeId)>,
 }
 
-/// A MySQL release series: the major and minor version, plus the patch version within 8.0, where
-/// releases before 8.0.37 are each a separate series. An older series may be unable to apply the
-/// binlog of a newer one.
-pub type ReleaseSeries = quorate_types::ReleaseSeries;
-
 /// A peer that could take over as Raft leader and primary, according to its latest status report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FailoverCandidate {
     pub node: NodeId,
     /// Whether the peer's mysqld responds, replicates, and has a version that can be promoted.
     pub healthy: bool,
-    /// The number of accepted transactions that the peer's mysqld has not executed yet, or
-    /// `u64::MAX` if the peer cannot commit.
-    pub lag: u64,
-    /// Whether a pending consistency check may find that the peer's rows differ from the primary's.
-    pub has_mismatch: bool,
-    /// The release series of the peer's mysqld. Defaults to this node's series if it is unknown.
-    pub series: ReleaseSeries,
+    /// Its backlog is the number of accepted transactions that the peer's mysqld has not executed yet.
+    pub rank: TakeoverRank,
 }
 
 impl FailoverCandidate {
-    /// Returns the best healthy candidate. Prefers one without a data mismatch, then the oldest
-    /// release series, then the least replication lag.
+    /// Returns the healthy candidate with the best rank.
     pub fn best<'c>(candidates: impl IntoIterator<Item = &'c Self>) -> Option<Self> {
         let healthy = candidates.into_iter().filter(|peer| peer.healthy);
-        healthy.min_by_key(|peer| (peer.rank(), peer.node)).copied()
-    }
-
-    pub(crate) fn can_commit(&self) -> bool {
-        self.lag != u64::MAX
-    }
-
-    fn rank(&self) -> TakeoverRank {
-        TakeoverRank {
-            may_differ: self.has_mismatch,
-            series: self.series,
-            backlog: self.lag,
-        }
+        healthy.min_by_key(|peer| (peer.rank, peer.node)).copied()
     }
 }
 
@@ -274,18 +251,13 @@ pub enum RoleInput {
         epoch: Epoch,
         reason: String,
     },
-    Peers(Vec<FailoverCandidate>),
-    /// The release series of this node's mysqld.
-    Series(ReleaseSeries),
-    /// Whether a pending consistency check may find that this node's rows differ from the primary's.
-    DataMismatch(bool),
+    /// The ranks of this node and of the other voters, which must come from the same view of the cluster.
+    Ranks {
+        own: TakeoverRank,
+        peers: Vec<FailoverCandidate>,
+    },
     /// Whether this node's data is known to differ from the primary's, so that it must not be promoted.
     Marked(bool),
-    /// Whether something, such as a full disk, would block this node's commits.
-    CannotCommit(bool),
-    /// Whether the best other candidate would finish applying its backlog clearly sooner than this
-    /// node's mysqld.
-    LagsBehindPeer(bool),
     /// Whether the Raft log is close to its disk budget.
     LogFull(bool),
     Switchover {

@@ -25,8 +25,8 @@ mod phase;
 
 pub use input::{
     CloneRequiredReason, FailoverCandidate, FailoverTimeouts, LastAppliedPrimary,
-    MysqldHealthEvent, MysqldJob, MysqldJobId, MysqldJobResult, ProposalResult, ReleaseSeries,
-    RoleEffect, RoleInput, Tick,
+    MysqldHealthEvent, MysqldJob, MysqldJobId, MysqldJobResult, ProposalResult, RoleEffect,
+    RoleInput, Tick,
 };
 pub use machine::ReplicationRoleStateMachine;
 pub use phase::MysqldLifecycleState;

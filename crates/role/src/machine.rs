@@ -11,11 +11,11 @@ pub(crate) mod stop;
 pub(crate) mod transfer;
 pub(crate) mod write_limit;
 
-use quorate_types::{Epoch, LeaderId, NodeId, NodeView, Role};
+use quorate_types::{Epoch, LeaderId, NodeId, NodeView, Role, TakeoverRank};
 
 use crate::input::{
-    FailoverCandidate, FailoverTimeouts, LastAppliedPrimary, MysqldJob, MysqldJobId, ReleaseSeries,
-    RoleEffect, RoleInput, Tick,
+    FailoverCandidate, FailoverTimeouts, LastAppliedPrimary, MysqldJob, MysqldJobId, RoleEffect,
+    RoleInput, Tick,
 };
 use crate::machine::lead::PendingProposal;
 use crate::machine::transfer::LeadershipTransfer;
@@ -36,15 +36,11 @@ pub struct ReplicationRoleStateMachine {
     pub(crate) leading: Option<LeaderId>,
     pub(crate) applied: LastAppliedPrimary,
     pub(crate) peers: Vec<FailoverCandidate>,
-    /// The release series of this node's mysqld, once it is known.
-    pub(crate) series: Option<ReleaseSeries>,
-    /// Whether the server's rows may differ from those of the last primary.
-    pub(crate) has_mismatch: bool,
-    /// Whether they are known to differ.
+    pub(crate) rank: TakeoverRank,
+    /// Whether the server's rows are known to differ from those of the last primary.
     pub(crate) is_marked: bool,
     /// Since when something, such as a full disk, would block this node's commits.
     pub(crate) blocked_since: Option<Tick>,
-    pub(crate) lags_behind_peer: bool,
     pub(crate) replica_healthy: bool,
     /// Until when a leader waits for a replica that has just become unhealthy.
     pub(crate) unhealthy_grace_end: Tick,
@@ -88,11 +84,9 @@ impl ReplicationRoleStateMachine {
             leading: None,
             applied: LastAppliedPrimary::default(),
             peers: Vec::new(),
-            series: None,
-            has_mismatch: false,
+            rank: TakeoverRank::default(),
             is_marked: false,
             blocked_since: None,
-            lags_behind_peer: false,
             replica_healthy: false,
             unhealthy_grace_end: Tick::ZERO,
             job: None,

@@ -2,15 +2,17 @@
 
 use std::time::Duration;
 
-use quorate_types::{Epoch, LeaderId, LogId, LogIndex, NodeId, Role, Term};
+use quorate_types::{
+    Epoch, LeaderId, LogId, LogIndex, NodeId, ReleaseSeries, Role, TakeoverRank, Term,
+};
 
 use crate::*;
 
 mod decisions;
 mod invariants;
 mod last_server;
+mod ranks;
 mod restart_causes;
-mod series;
 mod unhealthy_leader;
 
 const ME: NodeId = NodeId(1);
@@ -118,7 +120,7 @@ impl TestNode {
     /// Returns a primary that has one healthy failover candidate.
     fn primary_with_candidate() -> (Self, Epoch) {
         let (mut node, epoch) = Self::primary();
-        node.step(RoleInput::Peers(vec![candidate(OTHER, 0)]));
+        node.step(ranks(vec![candidate(OTHER, 0)]));
         (node, epoch)
     }
 
@@ -132,10 +134,23 @@ fn candidate(node: NodeId, lag: u64) -> FailoverCandidate {
     FailoverCandidate {
         node,
         healthy: true,
-        lag,
-        has_mismatch: false,
-        series: SERIES,
+        rank: TakeoverRank {
+            backlog: lag,
+            ..own_rank()
+        },
     }
+}
+
+fn own_rank() -> TakeoverRank {
+    TakeoverRank {
+        series: SERIES,
+        ..TakeoverRank::default()
+    }
+}
+
+fn ranks(peers: Vec<FailoverCandidate>) -> RoleInput {
+    let own = own_rank();
+    RoleInput::Ranks { own, peers }
 }
 
 fn propose(term: u64, node: Option<NodeId>) -> RoleEffect {
@@ -328,7 +343,7 @@ fn cancels_switchover_if_target_fails_during_drain() {
     let (mut node, epoch) = TestNode::primary_with_candidate();
     node.step(RoleInput::Switchover { to: OTHER });
     let (id, _) = node.job();
-    let effects = node.step(RoleInput::Peers(vec![candidate(NodeId(3), 0)]));
+    let effects = node.step(ranks(vec![candidate(NodeId(3), 0)]));
     assert_eq!(
         effects,
         [
@@ -410,7 +425,7 @@ fn resumes_writes_after_aborted_suspension() {
     assert_eq!(started_job(&effects), Some(MysqldJob::Drain { epoch }));
     node.step(RoleInput::LogFull(false));
     // The switchover is cancelled, and it is unknown whether the server is writable.
-    let effects = node.step(RoleInput::Peers(Vec::new()));
+    let effects = node.step(ranks(Vec::new()));
     let resume = MysqldJob::LimitWrites { epoch, stop: false };
     assert_eq!(started_job(&effects), Some(resume));
     let effects = node.step(RoleInput::CaptureStopped { epoch });
@@ -421,7 +436,7 @@ fn resumes_writes_after_aborted_suspension() {
 fn failed_transfer_retries_once_then_stops_heartbeats() {
     let (mut node, _) = TestNode::primary_with_candidate();
     let peers = vec![candidate(OTHER, 0), candidate(NodeId(3), 1)];
-    node.step(RoleInput::Peers(peers));
+    node.step(ranks(peers));
     assert!(has_transfer(
         &node.step(RoleInput::Server(MysqldHealthEvent::Exited))
     ));
@@ -608,7 +623,7 @@ fn witness_leader_ends_epoch_and_always_transfers() {
         to,
     };
     let peers = vec![candidate(NodeId(3), 5), candidate(OTHER, 0)];
-    let effects = node.step(RoleInput::Peers(peers));
+    let effects = node.step(ranks(peers));
     assert_eq!(effects, [transfer(3, OTHER)]);
     node.follow();
     // Re-elected shortly afterwards: a node that cannot serve uses the short transfer interval.

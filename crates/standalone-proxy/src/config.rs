@@ -37,6 +37,9 @@ pub struct ProxyListenConfig {
     pub read_only: Vec<Endpoint>,
     #[serde(deserialize_with = "addresses")]
     pub read_write_split: Vec<Endpoint>,
+    /// A read-only port that reaches only reporting replicas.
+    #[serde(deserialize_with = "addresses")]
+    pub reporting: Vec<Endpoint>,
     #[serde(deserialize_with = "addresses")]
     pub http: Vec<Endpoint>,
 }
@@ -48,6 +51,7 @@ impl ProxyListenConfig {
             &self.read_write,
             &self.read_only,
             &self.read_write_split,
+            &self.reporting,
             &self.http,
         ];
         ports
@@ -111,6 +115,7 @@ impl ProxyConfig {
         if listen.read_write.is_empty()
             && listen.read_only.is_empty()
             && listen.read_write_split.is_empty()
+            && listen.reporting.is_empty()
         {
             return Err(toml::de::Error::custom(
                 "[listen] has no port for clients; add read_write",

@@ -104,6 +104,7 @@ impl StandaloneProxy {
             listen_on_all(&net, &listen.read_write).await?,
             listen_on_all(&net, &listen.read_only).await?,
             listen_on_all(&net, &listen.read_write_split).await?,
+            listen_on_all(&net, &listen.reporting).await?,
         ];
         Self::start_on(Arc::new(net), config, ports, random)
     }
@@ -111,7 +112,7 @@ impl StandaloneProxy {
     fn start_on(
         net: Arc<dyn StreamConnector>,
         config: ProxyConfig,
-        mut ports: [Listener; 3],
+        mut ports: [Listener; 4],
         random: u32,
     ) -> Result<Self, ProxyStartError> {
         let (port_tls, tls) = config.load_tls()?;
@@ -141,9 +142,10 @@ impl StandaloneProxy {
             refuse_until_connected(&remote, &mut ports).await;
             let proxy = new_proxy(&remote, frontend, metrics);
             proxy.start_session_ids_at(random);
-            let [read_write, read_only, split] = ports;
+            let [read_write, read_only, split, reporting] = ports;
             tokio::join!(
                 proxy.clone().run(read_write, read_only),
+                proxy.clone().run_reporting(reporting),
                 proxy.run_split(split),
                 warn_about_new_settings(&remote)
             );

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use quorate_proxy::StoredPrograms;
 use quorate_types::{ClusterId, ClusterView, LogIndex, NodeId, NodeView};
-use quorate_wire::role_from_wire;
 use quorate_wire::v1::{ProxyView, proxy_view};
+use quorate_wire::{placement_from_wire, role_from_wire};
 use tokio::time::Instant;
 
 /// The latest report of one node.
@@ -119,6 +119,7 @@ impl NodeReports {
             is_stopping: own.is_stopping(),
             lag_transactions: node.lag_transactions,
             sessions: node.sessions,
+            placement: placement_from_wire(node.placement),
             ..NodeView::default()
         };
         if node.is_full {

@@ -7,6 +7,7 @@ use crate::following::{ClusterWriteMode, FollowStatus};
 use crate::gtid::Uuid;
 use crate::gtid_set::GtidSet;
 use crate::ids::{ClusterId, Epoch, Incarnation, LogIndex, NodeId, Term};
+use crate::placement::Placement;
 use crate::service::ServiceHealth;
 
 /// The status shows a warning if the predicted failover delay exceeds this many milliseconds.
@@ -61,6 +62,17 @@ pub struct Member {
     pub standing: Standing,
     /// Whether the node is a witness, which stores the Raft log but runs no mysqld.
     pub witness: bool,
+    pub placement: Placement,
+}
+
+impl Member {
+    /// Returns false if the member takes part in the cluster with a binary that does not know this apply level.
+    #[must_use]
+    pub fn supports(&self, apply_level: u32) -> bool {
+        let is_absent =
+            self.standing == Standing::Removed || self.incarnation == Incarnation::default();
+        is_absent || self.apply_level >= apply_level
+    }
 }
 
 /// Cluster-wide settings, which change only through the Raft log.
@@ -349,6 +361,8 @@ pub struct NodeView {
     pub is_stopping: bool,
     pub server_version: String,
     pub learner: bool,
+    /// From the Raft log, so it is also known for a node that is down.
+    pub placement: Placement,
     /// The number of open read-only sessions, used for load balancing.
     pub sessions: u64,
     pub log: RaftLogStats,
@@ -429,6 +443,20 @@ impl NodeView {
     #[must_use]
     pub fn has_trusted_server(&self) -> bool {
         self.has_fit_server() && !self.is_marked()
+    }
+
+    /// Returns whether this is a reporting replica for which a caller would have to wait.
+    #[must_use]
+    pub fn is_lagging_reporting_replica(&self) -> bool {
+        const LAG_MAX_MS: u64 = 1000;
+        self.placement.is_reporting && self.lag_ms > LAG_MAX_MS
+    }
+
+    /// Returns whether this is a replica whose tables can be compared with the primary's without a long wait.
+    #[must_use]
+    pub fn is_comparable_replica(&self) -> bool {
+        let lags = self.is_stale || self.is_lagging_reporting_replica();
+        self.role == Role::Replica && self.healthy && !lags
     }
 
     /// Returns whether the node's data is known to differ from the primary's, or may differ and has

@@ -22,6 +22,7 @@ mod gtid_wire;
 mod hidden_values;
 mod ids;
 mod outcome;
+mod placement;
 mod position;
 pub mod release;
 mod rule;
@@ -55,6 +56,7 @@ pub use gtid_wire::GtidWireError;
 pub use hidden_values::without_values;
 pub use ids::{ClusterId, Epoch, Incarnation, LeaderId, LogId, LogIndex, NodeId, Term};
 pub use outcome::{ApplyOutcome, ProposalOutcome, RejectReason};
+pub use placement::{InvalidPriority, Placement, Priority};
 pub use position::BinlogPosition;
 pub use rule::{DisabledSafetyRuleGuard, Rule};
 pub use schema_change::{GUARD_COLUMN, SchemaChangeSpec};
@@ -62,6 +64,6 @@ pub use secret::Secret;
 pub use service::{NodeWarning, ServiceHealth};
 pub use split_mix::SplitMix64;
 pub use takeover::{
-    ReleaseSeries, TakeoverObstacle, TakeoverPurpose, TakeoverRank, release_series,
+    ReleaseSeries, TakeoverObstacle, TakeoverPurpose, TakeoverRank, release_series, takeover_ranks,
 };
 pub use units::{parse_duration, parse_size};

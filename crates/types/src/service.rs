@@ -3,6 +3,10 @@
 /// A node whose disk has recently kept a sync waiting this long would be no better as the primary.
 const DISK_WAIT_MAX_MS: u64 = 500;
 
+/// A disk is much slower than another if its syncs typically take this long, and [`SLOW_FACTOR`] times as long.
+const SLOW_SYNC_US: u64 = 80_000;
+const SLOW_FACTOR: u64 = 10;
+
 /// Whether commits and logins complete on a node, and the resources that they depend on.
 ///
 /// This is separate from [`NodeView::healthy`](crate::NodeView::healthy), because restarting a node helps against none
@@ -48,6 +52,12 @@ impl ServiceHealth {
     #[must_use]
     pub fn has_slow_sync(&self) -> bool {
         self.disk_wait_ms >= DISK_WAIT_MAX_MS
+    }
+
+    /// Returns whether this node's disk is much slower than one whose syncs take `other_us`.
+    #[must_use]
+    pub fn syncs_much_slower_than(&self, other_us: u64) -> bool {
+        self.disk_sync_us >= SLOW_SYNC_US.max(other_us.saturating_mul(SLOW_FACTOR))
     }
 
     #[must_use]

@@ -3,10 +3,14 @@
 //! A node's status shows its obstacles, each purpose tolerates some of them, and one ranking orders
 //! the nodes that remain.
 
-use crate::{ClusterView, NodeId, NodeView, Role};
+use std::cmp::Reverse;
+
+use crate::{ClusterView, NodeId, NodeView, Priority, Role};
 
 /// A replica that is further behind could not accept writes promptly.
 const PROMPT_LAG_MAX_MS: u64 = 1000;
+/// The apply time, in milliseconds, that a leadership transfer must save to be worthwhile. The transfer itself takes less.
+const TRANSFER_GAIN_MS: u64 = 300;
 /// The first 8.0 release that can clone to and from other patch releases.
 const CROSS_PATCH_CLONE_SINCE: u16 = 37;
 
@@ -84,13 +88,64 @@ impl TakeoverPurpose {
     }
 }
 
-/// The preference among the nodes that can take over. The lowest is the best.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+/// The preference among the nodes that can take over, with the most important field first. The lowest is the best.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TakeoverRank {
     pub may_differ: bool,
     pub series: ReleaseSeries,
-    /// The work before the node's first commit, which has no end while it cannot commit.
+    pub cannot_commit: bool,
+    pub is_drained: bool,
+    /// Whether a node that is equal in the fields above would accept writes clearly sooner.
+    pub is_behind: bool,
+    pub priority: Reverse<Priority>,
+    /// The work before the node's first commit.
     pub backlog: u64,
+}
+
+impl TakeoverRank {
+    /// Returns whether a leader with this rank gains by passing leadership to `peer`. A shorter backlog alone is not
+    /// worth a transfer, and a promotion may remove what blocks the leader's commits.
+    #[must_use]
+    pub fn yields_to(self, peer: Self) -> bool {
+        let own = Self {
+            cannot_commit: false,
+            backlog: peer.backlog,
+            ..self
+        };
+        peer < own
+    }
+
+    /// Returns the rank of a node that a switchover has chosen, so that only its data and its release series count.
+    #[must_use]
+    pub fn as_chosen(self) -> Self {
+        Self {
+            is_drained: false,
+            is_behind: false,
+            priority: Reverse(Priority::MAX),
+            ..self
+        }
+    }
+}
+
+/// Ranks `nodes` against each other. A server of unknown version counts as `assumed_series`.
+#[must_use]
+pub fn takeover_ranks(
+    nodes: &[(NodeId, &NodeView)],
+    assumed_series: ReleaseSeries,
+) -> Vec<(TakeoverRank, NodeId)> {
+    let class = |node: &NodeView| node.takeover_rank(0, assumed_series);
+    let rank = |node: &NodeView| {
+        let mut equals = nodes
+            .iter()
+            .filter(|(_, other)| class(other) == class(node));
+        TakeoverRank {
+            is_behind: equals.any(|(_, other)| node.is_behind(other)),
+            priority: Reverse(node.placement.priority),
+            backlog: node.lag_transactions,
+            ..class(node)
+        }
+    };
+    nodes.iter().map(|(id, node)| (rank(node), *id)).collect()
 }
 
 impl NodeView {
@@ -138,18 +193,25 @@ impl NodeView {
         present.find(|obstacle| !purpose.tolerates(*obstacle))
     }
 
-    /// `backlog` may have any unit. A server of unknown version counts as `assumed_series`.
+    /// Returns the rank without promptness and priority. `backlog` may have any unit. A server of unknown version counts
+    /// as `assumed_series`.
     #[must_use]
     pub fn takeover_rank(&self, backlog: u64, assumed_series: ReleaseSeries) -> TakeoverRank {
         TakeoverRank {
             may_differ: self.may_differ(),
             series: self.release_series().unwrap_or(assumed_series),
-            backlog: if self.service.commit_problem.is_empty() {
-                backlog
-            } else {
-                u64::MAX
-            },
+            cannot_commit: !self.service.commit_problem.is_empty(),
+            is_drained: self.placement.is_drained,
+            backlog,
+            ..TakeoverRank::default()
         }
+    }
+
+    fn is_behind(&self, other: &Self) -> bool {
+        let is_slower = other.busy_ms.saturating_add(TRANSFER_GAIN_MS) < self.busy_ms
+            || (other.lag_ms..self.lag_ms).contains(&PROMPT_LAG_MAX_MS);
+        // An estimate can be wrong, so the other node must also be ahead in the log.
+        is_slower && other.executed.count() > self.executed.count()
     }
 }
 
@@ -180,14 +242,27 @@ impl ClusterView {
         self.successors(purpose).any(|(id, _)| *id != own)
     }
 
-    /// Returns the successor with the best rank, given a measure of each node's backlog.
+    /// Returns the best of the successors for `purpose` that `is_allowed` accepts.
     pub fn best_successor(
         &self,
         purpose: TakeoverPurpose,
-        backlog: impl Fn(&NodeView) -> u64,
-    ) -> Option<(&NodeId, &NodeView)> {
-        self.successors(purpose)
-            .min_by_key(|(_, node)| node.takeover_rank(backlog(node), ReleaseSeries::default()))
+        is_allowed: impl Fn(NodeId, &NodeView) -> bool,
+    ) -> Option<NodeId> {
+        let successors = self.successors(purpose).map(|(id, node)| (*id, node));
+        let allowed: Vec<_> = successors
+            .filter(|(id, node)| is_allowed(*id, node))
+            .collect();
+        let ranks = takeover_ranks(&allowed, ReleaseSeries::default());
+        Some(ranks.into_iter().min()?.1)
+    }
+
+    /// Returns the successor that limits the duration of a failover, given a measure of each node's backlog. Priorities do
+    /// not count, because a failover does not wait for a preferred node.
+    pub fn fastest_successor(&self, backlog: impl Fn(&NodeView) -> u64) -> Option<&NodeView> {
+        let successors = self
+            .successors(TakeoverPurpose::Prediction)
+            .map(|(_, node)| node);
+        successors.min_by_key(|node| node.takeover_rank(backlog(node), ReleaseSeries::default()))
     }
 
     /// Returns whether the cluster keeps a replica that can take over while `node` is cloned.
@@ -197,10 +272,7 @@ impl ClusterView {
     }
 
     pub(crate) fn fastest_candidate(&self) -> Option<&NodeView> {
-        Some(
-            self.best_successor(TakeoverPurpose::Prediction, |node| node.busy_ms)?
-                .1,
-        )
+        self.fastest_successor(|node| node.busy_ms)
     }
 
     /// Returns a voter with a healthy server of an older release series than that of `node`.
@@ -294,12 +366,38 @@ mod tests {
     fn lag_decides_only_among_otherwise_equal_nodes() {
         let best = |change| {
             cluster(change)
-                .best_successor(Prediction, |node| node.lag_transactions)
-                .map(|(id, _)| id.0)
+                .best_successor(Failover, |_, _| true)
+                .map(|id| id.0)
         };
         assert_eq!(best(|_| ()), Some(2));
         assert_eq!(best(|node| node.computed_late.push('!')), Some(3));
         assert_eq!(best(|node| node.server_version = "9.7.4".into()), Some(3));
         assert_eq!(best(|node| node.service.commit_problem.push('!')), Some(3));
+        assert_eq!(best(|node| node.placement.is_drained = true), Some(3));
+    }
+
+    #[test]
+    fn priority_counts_after_data_series_and_promptness() {
+        let cases: [(u64, Change); 8] = [
+            (2, |_| ()),
+            (2, |node| node.busy_ms = 300),
+            (3, |node| node.busy_ms = 301),
+            (3, |node| node.lag_ms = 1001),
+            (3, |node| node.computed_late.push('!')),
+            (3, |node| node.server_version = "9.7.4".into()),
+            (3, |node| node.service.commit_problem.push('!')),
+            (3, |node| node.placement.is_drained = true),
+        ];
+        for (row, (expected, change)) in cases.into_iter().enumerate() {
+            let mut view = cluster(change);
+            let preferred = view.nodes.get_mut(&NodeId(2)).unwrap();
+            (preferred.placement.priority, preferred.lag_transactions) = (Priority::MAX, 9);
+            let ahead = "3e11fa47-71ca-11e1-9e33-c80aa9429562:1-6".parse().unwrap();
+            view.nodes.get_mut(&NodeId(3)).unwrap().executed = ahead;
+            let best = view.best_successor(Failover, |_, _| true);
+            assert_eq!(best, Some(NodeId(expected)), "row {row}");
+            let fastest = view.fastest_successor(|node| node.lag_transactions);
+            assert_eq!(fastest, view.nodes.get(&NodeId(3)), "row {row}");
+        }
     }
 }

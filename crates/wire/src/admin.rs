@@ -10,6 +10,7 @@ use quorate_types::{
     Incarnation, LogIndex, NodeId, NodeView, Role, Term, Uuid,
 };
 
+use crate::member::{placement_from_wire, placement_to_wire};
 use crate::{DecodeError, required, v1};
 
 /// A node's role in the Raft group.
@@ -231,6 +232,7 @@ fn node_to_wire(id: NodeId, view: &NodeView, raft: RaftRole) -> v1::Node {
             .as_ref()
             .map(|set| set.to_wire().into()),
         raft: v1::RaftRole::from(raft).into(),
+        placement: placement_to_wire(view.placement),
         log: retention::log_to_wire(&view.log),
     }
 }
@@ -256,6 +258,7 @@ fn node_from_wire(node: v1::Node) -> Result<(NodeId, NodeView, RaftRole), Decode
         is_stopping: node.is_stopping,
         server_version: node.server_version,
         learner: raft == RaftRole::Learner,
+        placement: placement_from_wire(node.placement),
         sessions: node.sessions,
         kept_cuts: node
             .kept_cuts

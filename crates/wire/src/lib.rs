@@ -34,6 +34,7 @@ pub use admin::{NodeStatusReport, RaftRole, cluster_view, role_from_wire, status
 pub use command::{decode_command, encode_command, encoded_len};
 pub use error::DecodeError;
 pub use following::{writer_from_wire, writer_to_wire};
+pub use member::{placement_from_wire, placement_to_wire};
 pub use no_binlog::BinlogUnavailableReason;
 
 use bytes::Bytes;

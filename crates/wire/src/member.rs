@@ -1,6 +1,6 @@
 //! Protobuf conversions for cluster members.
 
-use quorate_types::{Incarnation, Member, Members, NodeId, Standing};
+use quorate_types::{Incarnation, Member, Members, NodeId, Placement, Priority, Standing};
 
 use crate::{DecodeError, v1};
 
@@ -17,7 +17,31 @@ impl From<(NodeId, &Member)> for v1::Member {
             apply_level: member.apply_level,
             standing: v1::Standing::from(member.standing).into(),
             witness: member.witness,
+            placement: placement_to_wire(member.placement),
         }
+    }
+}
+
+#[must_use]
+pub fn placement_to_wire(placement: Placement) -> Option<v1::Placement> {
+    (placement != Placement::default()).then(|| v1::Placement {
+        priority: Some(placement.priority.into()),
+        is_drained: placement.is_drained,
+        is_reporting: placement.is_reporting,
+    })
+}
+
+/// A priority beyond this version's range counts as the highest.
+#[must_use]
+pub fn placement_from_wire(placement: Option<v1::Placement>) -> Placement {
+    let placement = placement.unwrap_or_default();
+    let priority = placement
+        .priority
+        .map(|it| it.try_into().unwrap_or(Priority::MAX));
+    Placement {
+        priority: priority.unwrap_or_default(),
+        is_drained: placement.is_drained,
+        is_reporting: placement.is_reporting,
     }
 }
 
@@ -61,6 +85,7 @@ impl TryFrom<v1::Member> for (NodeId, Member) {
             apply_level: member.apply_level,
             standing: standing_from_wire(member.standing)?,
             witness: member.witness,
+            placement: placement_from_wire(member.placement),
         };
         Ok((NodeId(member.node), value))
     }

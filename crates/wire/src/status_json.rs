@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_types::{
     ClusterView, DiscardedTransactions, FollowStatus, NodeId, NodeView, NodeWarning, OutdatedNode,
-    RaftLogStats, SchemaChangeProgress,
+    Priority, RaftLogStats, SchemaChangeProgress,
 };
 use serde::{Deserialize, Serialize};
 
@@ -223,6 +223,15 @@ pub struct NodeJson {
     #[serde(default)]
     pub lag_ms: u64,
     pub raft: RaftRoleJson,
+    /// The node's priority for becoming the primary. Omitted if it is the default, 50.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub priority: Option<u32>,
+    /// Whether the operator has taken the node out of service. Omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub drained: bool,
+    /// Whether the node is a reporting replica. Omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub reporting: bool,
     /// The size of the node's Raft log. Omitted if unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log: Option<RaftLogJson>,
@@ -272,6 +281,14 @@ pub struct NodeJson {
     pub disk_sync_us: Option<u64>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<WarningJson>,
+}
+
+impl NodeJson {
+    /// Works like [`quorate_types::Placement::preference`].
+    #[must_use]
+    pub fn preference(&self) -> Option<u32> {
+        (!self.drained).then(|| self.priority.unwrap_or(Priority::default().into()))
+    }
 }
 
 /// A problem that needs an operator, but does not make the node unhealthy.
@@ -427,6 +444,11 @@ fn node_json(view: &ClusterView, id: &NodeId, node: &NodeView) -> NodeJson {
         } else {
             RaftRoleJson::Follower
         },
+        priority: Some(node.placement.priority)
+            .filter(|priority| *priority != Priority::default())
+            .map(Into::into),
+        drained: node.placement.is_drained,
+        reporting: node.placement.is_reporting,
         kept_cuts: node
             .kept_cuts
             .iter()

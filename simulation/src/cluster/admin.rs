@@ -5,7 +5,9 @@ use std::time::Duration;
 use quorate_node::AdminConnection;
 use quorate_types::{NodeId, Standing};
 use quorate_wire::v1::change_member_request::Change;
-use quorate_wire::v1::{AddMember, ChangeMemberRequest, SwitchoverRequest, VerifyRequest};
+use quorate_wire::v1::{
+    AddMember, ChangeMemberRequest, PlaceMember, SwitchoverRequest, VerifyRequest,
+};
 
 use super::Cluster;
 use crate::network::{MachineNet, address};
@@ -80,6 +82,7 @@ impl Cluster {
     }
 
     fn change_members(&mut self, through: NodeId, description: String, change: Change) {
+        let is_membership = !matches!(change, Change::Place(_) | Change::HoldsPrimary(_));
         self.send_admin_request(through, description, move |world, mut client| async move {
             let request = ChangeMemberRequest {
                 change: Some(change),
@@ -88,7 +91,9 @@ impl Cluster {
             match client.change_member(request).await {
                 Ok(reply) => {
                     let reply = reply.into_inner();
-                    world.with(|state| state.membership_changes += u64::from(reply.accepted));
+                    world.with(|state| {
+                        state.membership_changes += u64::from(reply.accepted && is_membership)
+                    });
                     reply.text
                 }
                 Err(status) => status.message().to_owned(),
@@ -120,6 +125,35 @@ impl Cluster {
     pub fn promote_member(&mut self, through: NodeId, node: NodeId) {
         let description = format!("n{through}: promote n{node}");
         self.change_members(through, description, Change::Promote(node.0));
+    }
+
+    /// Asks the primary to change the placement of `node`, without waiting for the result. Does nothing if there is no primary.
+    pub fn place_member(&mut self, node: NodeId, priority: Option<u32>, is_drained: Option<bool>) {
+        let Some(through) = self.primary() else {
+            return;
+        };
+        let place = PlaceMember {
+            node: node.0,
+            priority,
+            is_drained,
+        };
+        self.change_members(
+            through,
+            format!("n{through}: {place:?}"),
+            Change::Place(place),
+        );
+    }
+
+    /// Lifts the hold that a switchover has put on the primary, without waiting for the result.
+    pub fn lift_hold(&mut self) {
+        let Some(through) = self.primary() else {
+            return;
+        };
+        self.change_members(
+            through,
+            format!("n{through}: lift the hold"),
+            Change::HoldsPrimary(false),
+        );
     }
 
     /// Takes the next step to make every node a voter again: adds removed members back, and

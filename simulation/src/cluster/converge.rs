@@ -12,6 +12,8 @@ use crate::disk::SimulatedDisk;
 const STUCK_CLONE_GRACE: Duration = Duration::from_secs(45);
 /// A clone that was running within this time before the deadline may have been a stuck one.
 const RECENT_CLONE_WINDOW: Duration = Duration::from_secs(5);
+/// Covers the longest backoff of a preferred node.
+const RETURN_TIMEOUT: Duration = Duration::from_secs(80);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The simulated time by which the cluster must have converged.
@@ -32,7 +34,8 @@ impl ConvergenceDeadline {
 
 impl Cluster {
     /// Heals all faults, and checks that the cluster converges: every node is a voter, a write
-    /// succeeds through every node, and all servers have the same data. Stops the workload.
+    /// succeeds through every node, all servers have the same data, and the primary is on a preferred
+    /// node. Stops the workload.
     ///
     /// # Errors
     /// Fails if an invariant is violated, or if a step does not finish within `timeout`. The
@@ -65,6 +68,14 @@ impl Cluster {
         self.wait_until("all servers have the same data", &mut deadline, |cluster| {
             cluster.has_converged()
         })?;
+        if !self.has_preferred_primary() {
+            self.lift_hold();
+            self.run_until(
+                "the primary is on a preferred node",
+                RETURN_TIMEOUT,
+                Self::has_preferred_primary,
+            )?;
+        }
         self.oracle.check_final(&self.world)
     }
 

@@ -116,6 +116,29 @@ impl Cluster {
         newest.members.get(&node).map(|member| member.standing)
     }
 
+    /// Returns the voters with a server that the operator wants most as the primary.
+    #[must_use]
+    pub fn preferred(&self) -> Vec<NodeId> {
+        let newest = self.newest_state();
+        let servers = || {
+            newest
+                .members
+                .iter()
+                .filter(|(_, it)| it.standing == Standing::Voter && !it.witness)
+        };
+        let best = servers()
+            .map(|(_, member)| member.placement.preference())
+            .max();
+        let preferred = servers().filter(|(_, member)| Some(member.placement.preference()) == best);
+        preferred.map(|(id, _)| *id).collect()
+    }
+
+    #[must_use]
+    pub fn has_preferred_primary(&self) -> bool {
+        self.primary()
+            .is_some_and(|primary| self.preferred().contains(&primary))
+    }
+
     /// Returns the id of a node's Raft directory, as registered in the cluster membership.
     #[must_use]
     pub fn incarnation(&self, node: NodeId) -> Option<Incarnation> {

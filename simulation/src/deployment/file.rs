@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_config::{Config, TimingConfig};
-use quorate_types::{NodeId, parse_duration};
+use quorate_types::{NodeId, Priority, parse_duration};
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use toml::{Spanned, Value};
@@ -45,6 +45,7 @@ type Result<T> = std::result::Result<T, DeploymentFileError>;
 struct RawDeployment {
     voters: Option<Spanned<u64>>,
     witnesses: Option<Spanned<u64>>,
+    priorities: Option<Spanned<Vec<u32>>>,
     round_trip: Option<Spanned<Value>>,
     config: Option<Spanned<PathBuf>>,
     #[serde(default)]
@@ -75,6 +76,7 @@ struct RawFault {
     writes_resume_within: Option<Spanned<Value>>,
     writes_stop: Option<bool>,
     primary_stays: Option<bool>,
+    primary_among: Option<Spanned<Vec<u64>>>,
 }
 
 #[derive(Deserialize)]
@@ -128,6 +130,7 @@ impl Deployment {
         Ok(Self {
             voters,
             witnesses: (voters - witnesses + 1..=voters).map(NodeId).collect(),
+            priorities: file.priorities(raw.priorities, voters - witnesses)?,
             round_trip: raw.round_trip.map_or(Ok(MILLISECOND), |value| {
                 file.duration(&value, ROUND_TRIP_MAX)
             })?,
@@ -212,6 +215,36 @@ impl SourceFile {
                     allowed.start(),
                     allowed.end()
                 ),
+            )),
+        }
+    }
+
+    fn priorities(&self, list: Option<Spanned<Vec<u32>>>, servers: u64) -> Result<Vec<u32>> {
+        let Some(list) = list else {
+            return Ok(Vec::new());
+        };
+        let numbers = list.get_ref();
+        match numbers.len() as u64 == servers
+            && numbers.iter().all(|it| Priority::try_from(*it).is_ok())
+        {
+            true => Ok(list.into_inner()),
+            false => Err(self.error(
+                list.span(),
+                format!("expected a number from 0 to 100 for each of the {servers} servers"),
+            )),
+        }
+    }
+
+    fn servers(&self, list: Option<&Spanned<Vec<u64>>>, servers: u64) -> Result<Vec<NodeId>> {
+        let Some(list) = list else {
+            return Ok(Vec::new());
+        };
+        let ids = list.get_ref();
+        match !ids.is_empty() && ids.iter().all(|id| (1..=servers).contains(id)) {
+            true => Ok(ids.iter().copied().map(NodeId).collect()),
+            false => Err(self.error(
+                list.span(),
+                format!("expected a list of nodes from 1 to {servers}"),
             )),
         }
     }
@@ -359,6 +392,7 @@ impl SourceFile {
             writes_resume_within,
             writes_stop: raw.writes_stop,
             primary_stays: raw.primary_stays,
+            primary_among: self.servers(raw.primary_among.as_ref(), servers)?,
         })
     }
 }

@@ -15,6 +15,8 @@ pub(super) struct PeriodResult {
     /// Whether no write began and was acknowledged during the fault.
     pub(super) have_writes_stopped: bool,
     pub(super) has_primary_changed: bool,
+    /// The primary at the end of the fault.
+    pub(super) primary: Option<u64>,
     /// The elections that were not part of replacing a primary without a majority.
     pub(super) needless_elections: u64,
 }
@@ -54,6 +56,11 @@ impl Fault {
         let late = self
             .writes_resume_within
             .filter(|limit| result.longest_pause > *limit);
+        let is_misplaced = !self.primary_among.is_empty()
+            && self
+                .primary_among
+                .iter()
+                .all(|id| Some(id.0) != result.primary);
         let unmet = [
             late.map(|limit| {
                 format!(
@@ -67,6 +74,10 @@ impl Fault {
                 self.primary_stays,
                 !result.has_primary_changed,
             ),
+            is_misplaced.then(|| match result.primary {
+                Some(id) => format!("node {id} was the primary, which is not in `primary_among`"),
+                None => "no node was the primary, despite `primary_among`".to_owned(),
+            }),
         ];
         unmet
             .into_iter()

@@ -65,6 +65,11 @@ impl DeploymentRunner<'_> {
         self.cluster
             .configure(deployment.witnesses.clone(), deployment.timing.clone());
         self.wait_until_healthy("the cluster did not start")?;
+        for (node, priority) in self.cluster.nodes().into_iter().zip(&deployment.priorities) {
+            self.cluster.place_member(node, Some(*priority), None);
+            self.advance(Duration::from_secs(1), |_| false)?;
+        }
+        self.move_to_preferred()?;
         self.cluster.set_round_trips(|a, b| {
             *deployment
                 .links
@@ -91,10 +96,25 @@ impl DeploymentRunner<'_> {
                 fault.line
             ))?;
             periods.push(self.run_fault(fault)?);
+            self.move_to_preferred()?;
         }
         self.wait_until_healthy("the cluster was not healthy at the end")?;
         self.cluster.set_round_trips(|_, _| LOCAL_ROUND_TRIP);
         self.cluster.must_converge(self.recovery_timeout())
+    }
+
+    /// Does what a real cluster does after `placement.return_after_s`.
+    fn move_to_preferred(&mut self) -> Result<(), Violation> {
+        if self.deployment.priorities.is_empty() || self.cluster.has_preferred_primary() {
+            return Ok(());
+        }
+        self.cluster.switch_over(self.cluster.preferred()[0]);
+        let has_moved = self.advance(self.recovery_timeout(), Cluster::has_preferred_primary)?;
+        self.advance(CALM_TIME, |_| false)?;
+        self.elections.clear();
+        has_moved
+            .then_some(())
+            .ok_or_else(|| Violation("the primary did not return to a preferred node".to_owned()))
     }
 
     fn recovery_timeout(&self) -> Duration {
@@ -188,15 +208,15 @@ impl DeploymentRunner<'_> {
             _ => 0,
         };
         self.advance(fault.lasts, |_| false)?;
+        let primary_during_fault = self.cluster.primary();
         self.cluster.heal();
         self.advance(self.recovery_timeout(), is_healthy)?;
         self.advance(CALM_TIME / 2, |_| false)?;
-        Ok(self.measure(
-            start,
-            fault.lasts,
-            Some(primary),
-            2 * lost as u64 >= self.deployment.voters,
-        ))
+        let needs_election = 2 * lost as u64 >= self.deployment.voters;
+        Ok(PeriodResult {
+            primary: primary_during_fault.map(|id| id.0),
+            ..self.measure(start, fault.lasts, Some(primary), needs_election)
+        })
     }
 
     /// Measures the period from `start` until now, whose first part `lasts` as long as its fault.
@@ -224,6 +244,7 @@ impl DeploymentRunner<'_> {
                 .unwrap_or_default(),
             have_writes_stopped: resumed_at >= start + lasts,
             has_primary_changed: self.cluster.primary() != primary,
+            primary: primary.map(|id| id.0),
             needless_elections: self.elections.drain(..).filter(is_needless).count() as u64,
         }
     }

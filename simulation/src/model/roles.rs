@@ -8,9 +8,9 @@ use std::time::Duration;
 use quorate_role::{
     CloneRequiredReason, FailoverCandidate, FailoverTimeouts, LastAppliedPrimary,
     MysqldHealthEvent, MysqldJobId, MysqldJobResult, MysqldLifecycleState, ProposalResult,
-    ReleaseSeries, ReplicationRoleStateMachine, RoleEffect, RoleInput, Tick,
+    ReplicationRoleStateMachine, RoleEffect, RoleInput, Tick,
 };
-use quorate_types::{Epoch, LeaderId, LogId, NodeId};
+use quorate_types::{Epoch, LeaderId, LogId, NodeId, TakeoverRank};
 
 /// An input of the role state machine, without job ids and human-readable messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -187,12 +187,16 @@ fn to_machine_input(input: ModelStateMachineInput, job: Option<MysqldJobId>) -> 
             let peer = |node: u8| FailoverCandidate {
                 node: NodeId(u64::from(node) + 1),
                 healthy: true,
-                lag: u64::from(caught_up >> node & 1 == 0),
-                has_mismatch: false,
-                series: ReleaseSeries::default(),
+                rank: TakeoverRank {
+                    backlog: u64::from(caught_up >> node & 1 == 0),
+                    ..TakeoverRank::default()
+                },
             };
             let healthy = (0..8).filter(|node| healthy >> node & 1 == 1);
-            RoleInput::Peers(healthy.map(peer).collect())
+            RoleInput::Ranks {
+                own: TakeoverRank::default(),
+                peers: healthy.map(peer).collect(),
+            }
         }
         ModelStateMachineInput::Switchover(to) => RoleInput::Switchover {
             to: NodeId(u64::from(to) + 1),

@@ -14,6 +14,7 @@ mod limping;
 mod liveness;
 mod members;
 mod partitions;
+mod placement;
 mod proposals;
 mod servers;
 mod sessions;
@@ -682,6 +683,27 @@ pub const SCENARIOS: &[Scenario] = &[
         "log-disk-fails",
         "a node exits after a failed sync, and restarts from its durable state",
         disks::log_disk_fails,
+    ),
+    Scenario::new(
+        "remote-node-is-avoided",
+        "a remote node with priority 0 passes every election that it wins on to the local survivor",
+        placement::remote_node_is_avoided,
+    ),
+    Scenario::new(
+        "unusable-favourites",
+        "a failover waits neither for a preferred node that is dead nor for one that is behind",
+        placement::unusable_favourites_delay_nothing,
+    )
+    .with_nodes(5),
+    Scenario::new(
+        "held-primary",
+        "an operator's switchover holds until it is lifted, and priorities survive a restart of all nodes",
+        placement::hold_and_restart_of_all_nodes,
+    ),
+    Scenario::new(
+        "drained-node",
+        "a drained node gives up the primary, and takes it only while no other server can",
+        placement::drained_node_is_the_last_resort,
     ),
 ];
 

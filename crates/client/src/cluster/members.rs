@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use quorate_types::{Member, NodeId};
+use quorate_types::{Member, Members, NodeId, Placement};
 use quorate_wire::v1::change_member_request::Change;
 use quorate_wire::v1::{ChangeMemberRequest, MembersRequest};
 
@@ -19,6 +19,17 @@ pub async fn fetch_members(at: &NodeAddressArgs) -> anyhow::Result<BTreeMap<Node
     let reply = admin::call(at, async |client| client.members(MembersRequest {}).await).await?;
     let members: Result<_, _> = reply.members.into_iter().map(TryInto::try_into).collect();
     members.with_context(|| format!("failed to parse the response from {}", at.addr))
+}
+
+/// Fails unless every member knows priorities, drains and reporting replicas.
+pub fn require_placement(members: &Members) -> anyhow::Result<()> {
+    let older = members
+        .iter()
+        .find(|(_, member)| !member.supports(Placement::APPLY_LEVEL));
+    match older {
+        Some((node, _)) => bail!("node {node} runs an older version of Quorate; upgrade it first"),
+        None => Ok(()),
+    }
 }
 
 /// Requests a change, and returns the leader's description of it.

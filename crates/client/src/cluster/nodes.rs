@@ -71,7 +71,14 @@ impl ClusterStatusResponse {
             .iter()
             .filter(|node| node.healthy && node.role == "replica")
             .filter(|node| node.differs.is_empty() && !node.not_compared);
-        let cost = |node: &&NodeJson| (node.raft != RaftRoleJson::Learner, node.lag_transactions);
+        let cost = |node: &&NodeJson| {
+            let is_last_resort = node.drained || node.reporting && node.lag_ms > 1000;
+            (
+                is_last_resort,
+                node.raft != RaftRoleJson::Learner,
+                node.lag_transactions,
+            )
+        };
         if let Some(replica) = replicas.min_by_key(cost) {
             return Ok(replica.id);
         }

@@ -137,7 +137,7 @@ fn format_node_table(status: &StatusJson) -> String {
             or_dash(Some(node.host.clone()).filter(|host| !host.is_empty())),
             or_dash(connections.map(|(open, max)| format!("{open}/{max}"))),
             or_dash(node.disk_free_bytes.map(format_size)),
-            node.message.clone(),
+            format_notes(node),
         ]
     });
     let header = [
@@ -154,6 +154,17 @@ fn format_node_table(status: &StatusJson) -> String {
         "",
     ];
     format_table(header, rows)
+}
+
+/// Returns the node's placement, unless it is the default, and its status message.
+fn format_notes(node: &NodeJson) -> String {
+    let notes = [
+        node.drained.then(|| "drained".to_owned()),
+        node.reporting.then(|| "reporting replica".to_owned()),
+        node.priority.map(|priority| format!("priority {priority}")),
+        Some(node.message.clone()).filter(|message| !message.is_empty()),
+    ];
+    Vec::from_iter(notes.into_iter().flatten()).join("; ")
 }
 
 /// Appends per-node details that do not fit in the table: mismatched tables, pinned sessions,

@@ -32,14 +32,17 @@ pub async fn until_healthy(at: &NodeAddressArgs, timeout: Duration) -> anyhow::R
 }
 
 fn pending_repair(status: &StatusJson) -> Option<String> {
-    let mut replicas = status.nodes.iter().filter(|node| node.role == "replica");
+    let mut replicas = status
+        .nodes
+        .iter()
+        .filter(|node| node.role == "replica" && !node.reporting);
     let marked = replicas.find(|node| !node.differs.is_empty())?;
     let (id, tables) = (marked.id, marked.differs.join(", "));
     Some(format!("node {id} differs from the primary in {tables}"))
 }
 
 /// Returns the reason why the next node must not be stopped yet, or `None` if the cluster is fully
-/// healthy.
+/// healthy. Reporting replicas do not count.
 pub fn unhealthy_reason(status: &StatusJson) -> Option<String> {
     if status.cluster.is_empty() {
         return Some(
@@ -52,6 +55,7 @@ pub fn unhealthy_reason(status: &StatusJson) -> Option<String> {
     status.nodes.iter().find_map(|node| {
         let (id, role, message) = (node.id, &node.role, &node.message);
         match node {
+            _ if node.reporting => None,
             _ if !node.healthy || node.not_compared => {
                 Some(format!("node {id} is {role}. {message}"))
             }

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
 
-use anyhow::ensure;
+use anyhow::{Context, ensure};
+use quorate_types::Priority;
 
 /// Maximum size of a new cluster. More nodes make each commit wait for more disks.
 const MAX_NODES: usize = 9;
@@ -123,6 +124,27 @@ pub fn parse_joining_nodes(
     let (nodes, errors) = assign_node_ids(hosts, witness, next_id, existing);
     ensure!(errors.is_empty(), errors.join("\n"));
     Ok(nodes)
+}
+
+/// Parses entries of the form `HOST=NUMBER`, and returns the priorities by node ID.
+pub fn parse_priorities(
+    entries: &[String],
+    nodes: &[NodeIdHostAndRole],
+) -> anyhow::Result<BTreeMap<u64, Priority>> {
+    let mut priorities = BTreeMap::new();
+    for entry in entries {
+        let mut add = || {
+            let (host, number) = entry.split_once('=').context("expected HOST=NUMBER")?;
+            let host = NodeHost::parse(host)?;
+            let node = nodes.iter().find(|node| node.host == host && !node.witness);
+            let node = node.with_context(|| format!("`{host}` is not one of --hosts"))?;
+            let previous = priorities.insert(node.id, number.trim().parse()?);
+            ensure!(previous.is_none(), "`{host}` has two priorities");
+            Ok(())
+        };
+        add().with_context(|| format!("invalid --priority {entry}"))?;
+    }
+    Ok(priorities)
 }
 
 /// Parses the hosts and numbers them from `first_id`. Returns the valid ones, and an error message

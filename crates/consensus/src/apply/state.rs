@@ -10,9 +10,9 @@ use quorate_types::{
 use super::permit::ClonePermits;
 use super::record::{EventLocationInRaftLog, TransactionIndexEntry, TransactionIndexRecord};
 
-/// The highest apply level (version of the state machine rules) that this binary supports. Levels 4 and 5 have the rules
+/// The highest apply level (version of the state machine rules) that this binary supports. Levels 4 to 6 have the rules
 /// of level 3.
-pub const APPLY_LEVEL: u32 = 5;
+pub const APPLY_LEVEL: u32 = quorate_types::Placement::APPLY_LEVEL;
 
 /// The lowest apply level at which [`Settings::writer`] is honored. An older binary would ignore it
 /// and let clients write.

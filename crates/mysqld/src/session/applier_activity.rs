@@ -80,6 +80,23 @@ impl AdminSession {
         Ok(classify(&sessions, &transactions))
     }
 
+    /// Describes the oldest client that holds a contended lock, with its last statement. That has no values, because
+    /// monitoring tools can read the status.
+    pub async fn describe_applier_blocker(&mut self) -> Result<Option<String>, AdminSessionError> {
+        let sql = format!(
+            "SELECT PROCESSLIST_ID, PROCESSLIST_USER, LEFT(DIGEST_TEXT, 200) FROM performance_schema.threads \
+             LEFT JOIN performance_schema.events_statements_current USING (THREAD_ID) \
+             WHERE PROCESSLIST_ID IN ({BLOCKERS_SQL}) AND NAME = 'thread/sql/one_connection' \
+             ORDER BY PROCESSLIST_TIME DESC LIMIT 1"
+        );
+        let blockers = self.collect_rows("find the session that blocks the applier", &sql, |row| {
+            let [id, user, statement] = row.texts();
+            Some(format!("connection {id} of {user}: {statement}").replace(char::is_control, " "))
+        });
+        let mut blockers: Vec<String> = blockers.await?;
+        Ok(blockers.pop())
+    }
+
     /// Kills the sessions that hold contended locks, or all client sessions if the Performance Schema names none.
     /// Returns their number.
     pub async fn kill_applier_blockers(&mut self) -> Result<usize, AdminSessionError> {

@@ -108,6 +108,7 @@ impl ProbeHandler for HealthProbeEvaluator {
             HealthProbe::Primary => self.is_primary(),
             HealthProbe::Replica { max_lag } => {
                 self.context.serving.may_serve_reads()
+                    && self.context.placement().serves_applications()
                     && max_lag.is_none_or(|max| self.lag().is_some_and(|lag| lag <= max))
             }
             HealthProbe::ReadWrite | HealthProbe::ReadOnly => self.failure_cause(probe).is_none(),

@@ -23,19 +23,23 @@ pub(super) fn read_write_problem(context: &NodeContext) -> Option<String> {
 pub(super) fn read_only_problem(context: &NodeContext) -> Option<String> {
     let (view, config) = (context.cluster_view(), &context.config.read_only);
     let has_leader_contact = context.participation.has_leader_contact();
+    let is_for_reports = context.config.placement.reporting;
     let serves_reads = |(id, node): &(&NodeId, &NodeView)| {
-        let lags = node.is_stale || node.lag_transactions > config.max_lag_transactions;
+        let lags =
+            node.is_stale || !is_for_reports && node.lag_transactions > config.max_lag_transactions;
         let is_fit =
             node.role == Role::Replica && node.has_trusted_server() && !node.is_stopping && !lags;
-        (is_fit && has_leader_contact)
-            || (**id == context.node() && context.serving.may_serve_reads())
+        let is_own = **id == context.node() && context.serving.may_serve_reads();
+        let is_eligible =
+            node.placement.is_reporting == is_for_reports && !node.placement.is_drained;
+        is_eligible && (is_fit && has_leader_contact || is_own)
     };
     let replicas = view.nodes.iter().filter(serves_reads);
     // `None` sorts first, so any replica that admits clients is enough.
     let best_replica = replicas.map(|(id, node)| login_problem(*id, node)).min();
     port_problem(context).or_else(|| match best_replica {
         Some(problem) => problem,
-        None if config.fall_back_to_primary => primary_problem(context, &view),
+        None if config.fall_back_to_primary && !is_for_reports => primary_problem(context, &view),
         None => Some("no replica serves reads".to_owned()),
     })
 }
@@ -43,6 +47,13 @@ pub(super) fn read_only_problem(context: &NodeContext) -> Option<String> {
 fn port_problem(context: &NodeContext) -> Option<String> {
     if context.serving.is_stopping() {
         return Some("this node is shutting down".to_owned());
+    }
+    // A load balancer must keep a node to send its clients to.
+    let is_in_service = |node: &NodeView| {
+        node.has_fit_server() && !node.is_stopping && node.placement.serves_applications()
+    };
+    if context.placement().is_drained && context.cluster_view().nodes.values().any(is_in_service) {
+        return Some("this node is drained".to_owned());
     }
     let max = context.port_sessions.reached_limit()?;
     Some(format!(

@@ -222,6 +222,9 @@ impl Admin for AdminService {
                 result => break result.map_err(|error| error.to_string()),
             }
         };
+        if switched.is_ok() && target.is_some() {
+            self.hold_primary().await;
+        }
         let (primary, epoch) = switched.as_ref().ok().copied().unzip();
         Ok(Response::new(SwitchoverReply {
             accepted: switched.is_ok(),

@@ -1,9 +1,9 @@
-//! Admin requests to add, promote or remove a member. Any node accepts them and forwards them to
+//! Admin requests to add, promote, place or remove a member. Any node accepts them and forwards them to
 //! the Raft leader.
 
 use std::time::Duration;
 
-use quorate_types::{NodeId, error_chain};
+use quorate_types::{NodeId, Priority, error_chain};
 use quorate_wire::v1::change_member_request::Change;
 use quorate_wire::v1::{ChangeMemberReply, ChangeMemberRequest};
 use tokio::time::timeout;
@@ -14,6 +14,7 @@ use crate::api::audit::describe_requester;
 use crate::core::leader::membership::MemberChangeError;
 use crate::core::leader::switchover::{SwitchoverError, choose_target, switch_over_for_removal};
 use crate::core::leadership::LeaderLookupError;
+use crate::feature_state::FeatureState;
 use crate::rpc::{forwarding_error, invalid};
 
 /// How long to wait for the new Raft leader to become known after a switchover.
@@ -74,6 +75,34 @@ impl AdminService {
                 let removed = self.membership.remove(node).await;
                 (node, format!("remove node {node}"), removed)
             }
+            Change::Place(place) => {
+                let node = NodeId(place.node);
+                let priority = place
+                    .priority
+                    .map(Priority::try_from)
+                    .transpose()
+                    .map_err(invalid)?;
+                let placed = self
+                    .membership
+                    .place(node, priority, place.is_drained)
+                    .await;
+                let (description, result) = describe_placement(node, priority, place.is_drained);
+                (node, description, placed.map(|()| result))
+            }
+            Change::HoldsPrimary(holds) => {
+                let node = self.context.node();
+                let epoch = self.context.led_epoch().filter(|_| holds);
+                FeatureState::of(&self.context)
+                    .held_epoch
+                    .send_replace(epoch);
+                if holds {
+                    // The history has the switchover that this belongs to.
+                    let text = format!("the primary is held on node {node}");
+                    return Ok(self.member_change_reply(Ok(text)));
+                }
+                let text = "priorities decide again where the primary runs".to_owned();
+                (node, format!("lift the hold on node {node}"), Ok(text))
+            }
         };
         if matches!(result, Err(MemberChangeError::IsLeader(_))) {
             return self.switch_over_and_forward(request).await;
@@ -84,6 +113,18 @@ impl AdminService {
             recent.record_admin_request(node, &description, requester);
         }
         Ok(self.member_change_reply(result.map_err(Into::into)))
+    }
+
+    /// Keeps the primary on the node that an operator has just switched over to.
+    pub(crate) async fn hold_primary(&self) {
+        let request = ChangeMemberRequest {
+            change: Some(Change::HoldsPrimary(true)),
+            by: None,
+        };
+        let held = timeout(NEW_LEADER_TIMEOUT, self.handle_member_change(request)).await;
+        if !matches!(&held, Ok(Ok(reply)) if reply.accepted) {
+            tracing::info!(result = ?held, "the new primary did not confirm that it stays on its node");
+        }
     }
 
     /// Handles a request to remove the Raft leader itself: switches over to another node, then
@@ -130,4 +171,30 @@ impl AdminService {
             leader: self.leader_hint(),
         }
     }
+}
+
+/// Returns the texts for the history and for the reply.
+fn describe_placement(
+    node: NodeId,
+    priority: Option<Priority>,
+    is_drained: Option<bool>,
+) -> (String, String) {
+    let priority = priority.map(|priority| {
+        (
+            format!("set the priority of node {node} to {priority}"),
+            format!("node {node} has priority {priority}"),
+        )
+    });
+    let drain = is_drained.map(|is_drained| match is_drained {
+        true => (
+            format!("drain node {node}"),
+            format!("node {node} is drained"),
+        ),
+        false => (
+            format!("undrain node {node}"),
+            format!("node {node} is back in service"),
+        ),
+    });
+    let (requests, results): (Vec<_>, Vec<_>) = priority.into_iter().chain(drain).unzip();
+    (requests.join(", "), results.join(", "))
 }

@@ -321,6 +321,11 @@ impl MetricWriter<'_> {
             u32::from(own.is_stale),
         )?;
         self.gauge(
+            "quorate_drained",
+            "1 if an operator has drained this node, otherwise 0.",
+            u32::from(own.placement.is_drained),
+        )?;
+        self.gauge(
             "quorate_kept_cuts",
             "Number of saved copies of transactions that repairs discarded from this node's binlog.",
             own.kept_cuts.len(),

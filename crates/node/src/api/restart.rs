@@ -73,7 +73,16 @@ pub(super) async fn handle(
 }
 
 async fn find_other_restart(context: &NodeContext) -> Result<Option<String>, Status> {
+    let view = context.cluster_view();
+    let is_reporting = |id| {
+        view.nodes
+            .get(&id)
+            .is_some_and(|node| node.placement.is_reporting)
+    };
     for peer in context.address_book.nodes() {
+        if is_reporting(peer) {
+            continue;
+        }
         let request = RestartRequest {
             node: peer.0,
             ..RestartRequest::default()
@@ -168,7 +177,9 @@ async fn compare_configs(old: &Config, new: &Config) -> Vec<String> {
 
 /// Returns the reason why no node may stop now. The command checks this too, but another one may run beside it.
 fn obstacle(view: &ClusterView, allows_downtime: bool) -> Option<String> {
-    if let Some((id, _)) = view.nodes.iter().find(|(_, node)| node.is_stopping) {
+    let mut nodes = view.nodes.iter();
+    if let Some((id, _)) = nodes.find(|(_, node)| node.is_stopping && !node.placement.is_reporting)
+    {
         return Some(format!("node {id} is stopping"));
     }
     let is_safe = view.safety.as_ref().is_some_and(|safety| {

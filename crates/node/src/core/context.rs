@@ -11,7 +11,9 @@ use quorate_net::ClusterTls;
 use quorate_proxy::{ClusterWatch, FrontendConfig};
 use quorate_replication::{CaptureOptions, SemiSyncAckDelay};
 use quorate_role::{MysqldLifecycleState, RoleInput};
-use quorate_types::{ClusterId, ClusterView, Epoch, GtidSet, Members, NodeId, SplitMix64};
+use quorate_types::{
+    ClusterId, ClusterView, Epoch, GtidSet, Members, NodeId, Placement, SplitMix64,
+};
 use serde::Serialize;
 use tokio::sync::mpsc;
 
@@ -89,6 +91,12 @@ impl NodeContext {
 
     pub(crate) fn members(&self) -> Arc<Members> {
         self.raft.applied_state().borrow().members.clone()
+    }
+
+    /// Returns this node's placement according to the Raft log.
+    pub(crate) fn placement(&self) -> Placement {
+        let own = self.members().get(&self.node()).map(|own| own.placement);
+        own.unwrap_or_default()
     }
 
     pub(crate) fn raft_view(&self) -> Arc<RaftNodeStatus> {

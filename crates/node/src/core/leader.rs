@@ -5,7 +5,6 @@
 //! was interrupted.
 
 pub(crate) mod accept_errant;
-pub(crate) mod candidates;
 pub(crate) mod clone_permits;
 pub(crate) mod membership;
 pub(crate) mod retention;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use quorate_consensus::{Consensus, ProposalOutcome};
-use quorate_types::{ApplyOutcome, Command, Incarnation, LeaderId, Members, NodeId, Standing};
+use quorate_types::{ApplyOutcome, Command, LeaderId, Members, NodeId};
 use tokio::time::timeout;
 
 use crate::core::handles::RaftReader;
@@ -137,11 +137,7 @@ pub(crate) fn require_apply_level(
     members: &Members,
     level: u32,
 ) -> Result<(), MemberVersionTooOldError> {
-    let older = members.iter().find(|(_, member)| {
-        member.standing != Standing::Removed
-            && member.incarnation != Incarnation::default()
-            && member.apply_level < level
-    });
+    let older = members.iter().find(|(_, member)| !member.supports(level));
     match older {
         Some((node, _)) => Err(MemberVersionTooOldError { node: *node }),
         None => Ok(()),

@@ -75,6 +75,7 @@ fn build_view(context: &NodeContext, view: &ClusterView) -> ProxyView {
             is_full: !node.service.admits_clients(),
             lag_transactions: node.lag_transactions,
             sessions: node.sessions,
+            placement: quorate_wire::placement_to_wire(node.placement),
         }
     };
     ProxyView {

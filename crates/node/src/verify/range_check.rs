@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_mysqld::{KeyRange, TableName};
-use quorate_types::{NodeId, Role, Standing, error_chain};
+use quorate_types::{NodeId, NodeView, Standing, error_chain};
 
 use super::results::TableComparisonResult;
 use super::snapshot::TableDigest;
@@ -53,11 +53,15 @@ impl ConsistencyChecker {
         let servers = members.iter().filter(|(id, member)| {
             **id != self.context.node() && !member.witness && member.standing != Standing::Removed
         });
-        let servers: Vec<NodeId> = servers.map(|(id, _)| *id).collect();
         let is_available = |id: &NodeId| {
-            let node = view.nodes.get(id);
-            node.is_some_and(|node| node.role == Role::Replica && node.healthy && !node.is_stale)
+            view.nodes
+                .get(id)
+                .is_some_and(NodeView::is_comparable_replica)
         };
+        // Nothing waits for a reporting replica, so it counts only while it is available.
+        let servers =
+            servers.filter(|(id, member)| !member.placement.is_reporting || is_available(id));
+        let servers: Vec<NodeId> = servers.map(|(id, _)| *id).collect();
         ReplicaAvailability {
             total: servers.len(),
             available: servers.into_iter().filter(is_available).collect(),

@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use quorate_consensus::RaftNodeStatus;
+use quorate_role::MysqldLifecycleState;
 use quorate_types::{ClusterView, FaultTolerance, Members, NodeId, NodeView, Role, Standing};
 use quorate_wire::RaftRole;
 use quorate_wire::status_json::StatusJson;
@@ -108,13 +109,14 @@ impl ClusterViewBuilder {
         };
         loop {
             // The Raft state changes thousands of times per second. Rebuild the view at once only
-            // for a new epoch or leader.
+            // for a new epoch or leader, and while this node as the leader chooses the next primary.
             let urgent = tokio::select! {
                 biased;
                 Ok(()) = set_primary.changed() => true,
                 Ok(()) = raft.changed() => {
                     let before = std::mem::replace(&mut leader, raft.borrow_and_update().leader);
-                    before != leader
+                    let is_leader = leader.is_some_and(|it| it.node == self.context.node());
+                    before != leader || is_leader && self.context.phase() == MysqldLifecycleState::Replica
                 }
                 Ok(()) = control.changed() => true,
                 () = sleep_until(next_tick) => true,
@@ -289,6 +291,11 @@ impl ClusterViewBuilder {
                 }
             };
             view.learner = !raft.voters.contains(&id);
+            view.placement = state
+                .members
+                .get(&id)
+                .map(|it| it.placement)
+                .unwrap_or_default();
             // The node's last report may predate the log entry that ended its epoch.
             if view.role == Role::Primary && state.primary != Some(id) {
                 (view.role, view.healthy) = (Role::Demoting, false);

@@ -108,7 +108,8 @@ impl LocalNodeStatusBuilder {
         let progress = self.progress(&health.executed);
         let lag_max = context.config.read_only.max_lag;
         let (lag, exceeds_max_lag) = self.lag.observe(progress, lag_max, Instant::now());
-        let is_stale = exceeds_max_lag && role == Role::Replica;
+        let placement = context.placement();
+        let is_stale = exceeds_max_lag && role == Role::Replica && !placement.is_reporting;
         let has_late_values = latest.pending_checks.borrow().late.is_some();
         let differs = latest.data_marks.get().listed_names();
         let features = FeatureState::of(context);
@@ -133,6 +134,7 @@ impl LocalNodeStatusBuilder {
             durable: latest.durable().clone(),
             server_version: health.version,
             learner: raft.learners.contains(&context.node()),
+            placement,
             sessions: self.gate.read_only_sessions(),
             kept_cuts: features.discarded_transactions.borrow().clone(),
             log: *latest.log.borrow(),

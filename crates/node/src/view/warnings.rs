@@ -64,6 +64,7 @@ pub(super) fn current_warnings(context: &NodeContext) -> Vec<NodeWarning> {
                         | DefinitionsDiffer
                         | TakeoverIncomplete
                         | EventsDisabled
+                        | PrimaryNotPreferred
                 ))
     });
     all.sort_by_key(|(kind, _)| *kind);

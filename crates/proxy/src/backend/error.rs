@@ -31,6 +31,8 @@ pub(crate) enum FindBackendError {
         max_wait: Duration,
         falls_back: bool,
     },
+    #[error("no reporting replica is available, and this port uses no other server")]
+    NoReportingReplica,
     #[error(transparent)]
     Freshness(#[from] FreshnessRequirementError),
     /// The session was closed by `KILL` or `wait_timeout`, so it must not move to another server.

@@ -37,6 +37,8 @@ pub(crate) enum ReadBackendPreference {
     /// Like `ReplicasOnly`, for the reads of a split port session. The local replica is not
     /// preferred.
     SplitReads,
+    /// Like `PreferReplica`, but only among reporting replicas, which no other strategy uses.
+    Reporting,
 }
 
 /// Connects to a server for the reads of the client at `peer`. The error explains why none was
@@ -49,7 +51,9 @@ pub(crate) async fn find_read_backend(
 ) -> Result<BackendConnection, FindBackendError> {
     let settings = &proxy.parts.settings;
     let max_wait = match search {
-        ReadBackendPreference::PreferReplica => settings.connection_wait,
+        ReadBackendPreference::PreferReplica | ReadBackendPreference::Reporting => {
+            settings.connection_wait
+        }
         ReadBackendPreference::PreferPrimary => FRESH_READ_TIMEOUT,
         ReadBackendPreference::ReplicasOnly | ReadBackendPreference::SplitReads => {
             REPLICA_SEARCH_TIMEOUT
@@ -66,9 +70,12 @@ pub(crate) async fn find_read_backend(
         }
     };
     let found = timeout(max_wait, found).await;
-    found.map_err(|_| FindBackendError::NoReplica {
-        max_wait,
-        falls_back: settings.read_only_falls_back,
+    found.map_err(|_| match search {
+        ReadBackendPreference::Reporting => FindBackendError::NoReportingReplica,
+        _ => FindBackendError::NoReplica {
+            max_wait,
+            falls_back: settings.read_only_falls_back,
+        },
     })
 }
 
@@ -120,7 +127,10 @@ pub(crate) async fn try_read_backends(
         _ => (Some(proxy.parts.node), peer, RequestedSessionKind::ReadOnly),
     };
     while let Some(slot) = proxy.read_balancer.reserve(affinity, |load| {
-        let found = ranked_replicas(&view, local, settings.max_lag_transactions, load);
+        let mut found = ranked_replicas(&view, local, settings.max_lag_transactions, load);
+        found.retain(|node| {
+            view.nodes[node].placement.is_reporting == (search == ReadBackendPreference::Reporting)
+        });
         let primary = view.primary.filter(|_| falls_back);
         let first = primary.filter(|_| search == ReadBackendPreference::PreferPrimary);
         let mut found = first.into_iter().chain(found).chain(primary);

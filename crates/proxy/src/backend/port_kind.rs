@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_net::BoxIo;
+use quorate_types::NodeId;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::backend::error::FindBackendError;
@@ -33,17 +34,37 @@ pub(crate) enum PortKind {
     /// The read-only port. Holds the session's freshness requirement, if the node supports fresh
     /// reads.
     ReadOnly(Option<Arc<SessionReadFreshness>>),
+    /// Like `ReadOnly`, but reaches only reporting replicas.
+    Reporting(Option<Arc<SessionReadFreshness>>),
 }
 
 impl PortKind {
     pub(crate) fn is_writable(&self) -> bool {
-        !matches!(self, Self::ReadOnly(_))
+        matches!(self, Self::ReadWrite | Self::Split(_))
+    }
+
+    /// Returns the strategy with which a session that only reads finds its server.
+    pub(crate) fn read_preference(&self) -> ReadBackendPreference {
+        match self {
+            Self::Reporting(_) => ReadBackendPreference::Reporting,
+            _ => ReadBackendPreference::PreferReplica,
+        }
+    }
+
+    /// Returns the freshness requirement of a session that only reads.
+    pub(crate) fn read_only_freshness(&self) -> Option<&Arc<SessionReadFreshness>> {
+        self.freshness().filter(|_| !self.is_writable())
+    }
+
+    /// Returns whether this port may read from the server of `node`. Reports and applications never share one.
+    pub(crate) fn may_read_from(&self, proxy: &Proxy, node: NodeId) -> bool {
+        matches!(self, Self::Reporting(_)) == proxy.route.borrow().reporting.contains(&node)
     }
 
     pub(crate) fn metrics<'p>(&self, proxy: &'p Proxy) -> &'p PortMetrics {
         match self {
             Self::ReadWrite => &proxy.read_write,
-            Self::ReadOnly(_) => &proxy.read_only,
+            Self::ReadOnly(_) | Self::Reporting(_) => &proxy.read_only,
             Self::Split(_) => &proxy.split,
         }
     }
@@ -51,7 +72,9 @@ impl PortKind {
     pub(crate) fn freshness(&self) -> Option<&Arc<SessionReadFreshness>> {
         match self {
             Self::ReadWrite => None,
-            Self::Split(freshness) | Self::ReadOnly(freshness) => freshness.as_ref(),
+            Self::Split(freshness) | Self::ReadOnly(freshness) | Self::Reporting(freshness) => {
+                freshness.as_ref()
+            }
         }
     }
 
@@ -59,7 +82,7 @@ impl PortKind {
     pub(crate) fn server_lost_error(&self) -> (&'static str, &'static str) {
         match self {
             Self::ReadWrite | Self::Split(_) => ("primary_changed", PRIMARY_LOST),
-            Self::ReadOnly(_) => ("replica_unfit", REPLICA_LOST),
+            Self::ReadOnly(_) | Self::Reporting(_) => ("replica_unfit", REPLICA_LOST),
         }
     }
 
@@ -71,9 +94,10 @@ impl PortKind {
         proxy: &Proxy,
         peer: Option<IpAddr>,
     ) -> Result<BackendConnection, FindBackendError> {
-        if let Self::ReadOnly(freshness) = self
+        if !self.is_writable()
             && let Some(node) = proxy.lock_holders.server_locked_from(peer)
-            && let Ok(backend) = connect_for_reads(proxy, node, peer, freshness.as_ref()).await
+            && self.may_read_from(proxy, node)
+            && let Ok(backend) = connect_for_reads(proxy, node, peer, self.freshness()).await
         {
             return Ok(backend);
         }
@@ -90,14 +114,8 @@ impl PortKind {
             Self::ReadWrite | Self::Split(_) => {
                 find_primary(proxy, peer, RequestedSessionKind::ReadWrite).await
             }
-            Self::ReadOnly(freshness) => {
-                find_read_backend(
-                    proxy,
-                    peer,
-                    freshness.as_ref(),
-                    ReadBackendPreference::PreferReplica,
-                )
-                .await
+            Self::ReadOnly(freshness) | Self::Reporting(freshness) => {
+                find_read_backend(proxy, peer, freshness.as_ref(), self.read_preference()).await
             }
         }
     }
@@ -110,13 +128,16 @@ impl PortKind {
         peer: Option<IpAddr>,
         lost: BackendPrimaryOrReplica,
     ) -> Result<BackendConnection, FindBackendError> {
-        let Self::ReadOnly(freshness) = self else {
+        let (Self::ReadOnly(freshness) | Self::Reporting(freshness)) = self else {
             return next_primary(proxy, peer, lost).await;
         };
         let timeout_error = freshness
             .as_ref()
             .map_or(Ok(None), |freshness| freshness.take_timeout_error())?;
         if let Some(timeout_error) = timeout_error {
+            if matches!(self, Self::Reporting(_)) {
+                return Err(timeout_error.into());
+            }
             // The client has already waited for a replica, so prefer the primary.
             let found = find_read_backend(
                 proxy,
@@ -184,7 +205,7 @@ async fn is_still_serving(proxy: &Proxy, lost: BackendPrimaryOrReplica) -> bool 
     let route = proxy.route.borrow().clone();
     let node = match lost {
         BackendPrimaryOrReplica::Replica(node) => {
-            Some(node).filter(|node| route.healthy_replicas.contains(node))
+            Some(node).filter(|node| route.serves_reads(*node))
         }
         BackendPrimaryOrReplica::Primary(epoch) => {
             route.primary.filter(|_| route.epoch == Some(epoch))

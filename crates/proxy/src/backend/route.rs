@@ -28,12 +28,25 @@ pub(crate) struct RoutingState {
     /// The nodes that are shutting down. Sessions that only read leave their servers between
     /// transactions.
     pub(crate) stopping: BTreeSet<NodeId>,
+    /// The drained nodes other than the primary. Sessions leave them as they leave a node that shuts down.
+    pub(crate) drained: BTreeSet<NodeId>,
+    pub(crate) reporting: BTreeSet<NodeId>,
 }
 
 impl RoutingState {
-    /// Returns whether the node is a healthy replica that is not shutting down.
+    /// Returns whether the node is a healthy replica that sessions need not leave.
     pub(crate) fn serves_reads(&self, node: NodeId) -> bool {
-        self.healthy_replicas.contains(&node) && !self.stopping.contains(&node)
+        self.healthy_replicas.contains(&node) && !self.must_leave(node)
+    }
+
+    /// Returns whether sessions that only read must leave the node's server between transactions.
+    pub(crate) fn must_leave(&self, node: NodeId) -> bool {
+        self.stopping.contains(&node) || self.drained.contains(&node)
+    }
+
+    pub(crate) fn has_replica_for_applications(&self) -> bool {
+        let mut replicas = self.healthy_replicas.difference(&self.reporting);
+        replicas.any(|node| !self.must_leave(*node))
     }
 
     pub(crate) fn from_view(view: &ClusterView, max_lag_transactions: u64) -> Self {
@@ -47,9 +60,16 @@ impl RoutingState {
             let serving = others.filter(|(_, node)| can_serve_reads(node, max_lag));
             serving.map(|(id, _)| *id).collect()
         };
-        let stopping = view.nodes.iter().filter(|(_, node)| node.is_stopping);
+        let select = |is_selected: fn(&NodeView) -> bool| {
+            let selected = view.nodes.iter().filter(move |(_, node)| is_selected(node));
+            selected.map(|(id, _)| *id)
+        };
         Self {
-            stopping: stopping.map(|(id, _)| *id).collect(),
+            stopping: select(|node| node.is_stopping).collect(),
+            drained: select(|node| node.placement.is_drained)
+                .filter(|id| view.primary != Some(*id))
+                .collect(),
+            reporting: select(|node| node.placement.is_reporting).collect(),
             primary: view.primary,
             epoch: view.epoch,
             is_primary_silent: false,
@@ -60,11 +80,12 @@ impl RoutingState {
 }
 
 fn can_serve_reads(node: &NodeView, max_lag_transactions: u64) -> bool {
-    let is_fresh = !node.is_stale && node.lag_transactions <= max_lag_transactions;
+    let is_fresh = node.placement.is_reporting
+        || !node.is_stale && node.lag_transactions <= max_lag_transactions;
     node.role == Role::Replica && node.has_trusted_server() && is_fresh
 }
 
-/// Returns the replicas that can take a new session, best first.
+/// Returns the replicas that can take a new session, best first. They include the reporting replicas.
 ///
 /// Replicas on which the client already has sessions come first, because its sessions may depend on
 /// each other (`KILL`, or the snapshots of a parallel dump). The local replica comes next, then the
@@ -79,7 +100,9 @@ pub(crate) fn ranked_replicas(
     let mut ranked: Vec<_> = view
         .nodes
         .iter()
-        .filter(|(id, node)| !node.is_stopping && view.primary != Some(**id))
+        .filter(|(id, node)| {
+            !node.is_stopping && !node.placement.is_drained && view.primary != Some(**id)
+        })
         .map(|(id, node)| (!load.has_client_session(*id), id, node))
         .filter(|(is_new, _, node)| {
             can_serve_reads(

@@ -73,6 +73,12 @@ impl SessionReadFreshness {
         }
     }
 
+    /// Replaces the configured level of a new session. Its client can still choose one.
+    pub(crate) fn require_none_by_default(&self) {
+        *self.requested.lock() = Ok(ReadFreshness::None);
+        self.must_wait.store(false, Ordering::Release);
+    }
+
     /// Makes a session whose statements are unreadable wait only at its login, unless a level is chosen. It may hold a
     /// lock that blocks its replica, as a dump does, and would then wait for itself.
     pub(crate) fn mark_opaque(&self, login: &[u8]) {

@@ -17,11 +17,21 @@ use crate::session::{refusal_message, serve_session};
 impl Proxy {
     /// Serves the read-write and read-only ports until the future is dropped, which closes every
     /// session.
-    pub async fn run(self: Arc<Self>, read_write: Listener, read_only: Listener) {
+    pub async fn run(
+        self: Arc<Self>,
+        read_write: Listener,
+        read_only: impl Into<Option<Listener>>,
+    ) {
         let read_write = self.accept(read_write, "read_write", |_| PortKind::ReadWrite);
-        let read_only = self.accept(read_only, "read_only", |proxy| {
-            PortKind::ReadOnly(proxy.new_freshness())
-        });
+        let read_only = async {
+            let Some(listener) = read_only.into() else {
+                return std::future::pending().await;
+            };
+            self.accept(listener, "read_only", |proxy| {
+                PortKind::ReadOnly(proxy.new_freshness())
+            })
+            .await;
+        };
         tokio::select! {
             () = self.watch_view() => {}
             () = self.warm_auth_caches() => {}
@@ -37,6 +47,18 @@ impl Proxy {
             PortKind::Split(proxy.new_freshness())
         });
         split.await;
+    }
+
+    /// Serves a read-only port that reaches only reporting replicas, until the future is dropped.
+    pub async fn run_reporting(self: Arc<Self>, listener: Listener) {
+        let reporting = self.accept(listener, "read_only", |proxy| {
+            PortKind::Reporting(
+                proxy
+                    .new_freshness()
+                    .inspect(|it| it.require_none_by_default()),
+            )
+        });
+        reporting.await;
     }
 
     /// Serves the sessions in which standalone proxies have online schema changes authorized, until the future is dropped.

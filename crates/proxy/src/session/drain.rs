@@ -1,7 +1,7 @@
 //! One session's part in a shutdown: it leaves between transactions (protocol 6).
 //!
 //! If this node shuts down, the session is closed. If it only reads, and the node of its server
-//! shuts down, it migrates or is closed. While a primary that shuts down hands over, all other
+//! shuts down or is drained, it migrates or is closed. While a primary that shuts down hands over, all other
 //! sessions are paused between transactions.
 
 use std::time::Duration;
@@ -27,6 +27,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const NEW_SESSION_GRACE: Duration = Duration::from_millis(500);
 /// How long a pinned session may stay to release its locks, cursors or temporary tables.
 const PINNED_GRACE: Duration = Duration::from_secs(1);
+/// The same on a drained node, which nobody is waiting to stop. An opaque session stays that long too.
+const DRAINED_GRACE: Duration = Duration::from_secs(60);
 /// How long an opaque session must be silent to count as idle.
 const OPAQUE_SILENCE: Duration = Duration::from_secs(2);
 
@@ -57,10 +59,14 @@ pub(super) enum Departure {
 }
 
 /// Returns the message for [`Departure::Idle`].
-pub(super) fn not_executed_message(node: NodeId) -> String {
+fn not_executed_message(node: NodeId) -> String {
+    closed_between_transactions(node, "is shutting down")
+}
+
+fn closed_between_transactions(node: NodeId, cause: &str) -> String {
     let name = process_name(node);
     format!(
-        "Quorate: {name} is shutting down and closed this session between transactions. The \
+        "Quorate: {name} {cause} and closed this session between transactions. The \
          statement was not executed. Reconnect to continue."
     )
 }
@@ -112,20 +118,24 @@ impl<'p> SessionDrain<'p> {
         if self.proxy.drain.stage() > DrainStage::Serving {
             return Some(self.proxy.parts.node);
         }
-        let is_stopping = |node: &NodeId| self.proxy.route.borrow().stopping.contains(node);
+        let is_stopping = |node: &NodeId| self.proxy.route.borrow().must_leave(*node);
         let server = self.is_read_only.then(|| served_by.node());
         server.filter(is_stopping)
     }
 
-    /// Returns the node whose shutdown explains the loss of this server, if any.
-    pub(super) fn stopped_server(&self, lost: BackendPrimaryOrReplica) -> Option<NodeId> {
-        if self.is_read_only && self.proxy.route.borrow().stopping.contains(&lost.node()) {
-            return Some(lost.node());
+    /// Returns the message for an idle session, if a shutdown or a drain explains the loss of this server.
+    pub(super) fn explain_loss(&self, lost: BackendPrimaryOrReplica) -> Option<String> {
+        let (route, node) = (self.proxy.route.borrow(), lost.node());
+        if self.is_read_only && route.stopping.contains(&node) {
+            return Some(not_executed_message(node));
+        }
+        if self.is_read_only && route.drained.contains(&node) {
+            return Some(closed_between_transactions(node, "is drained"));
         }
         let epoch = self.proxy.switchover_pause.shutdown_epoch()?;
         let primary = BackendPrimaryOrReplica::Primary(epoch);
         // The handover also closes the read-only sessions on the replica that it promotes.
-        (self.is_read_only || lost == primary).then(|| primary.node())
+        (self.is_read_only || lost == primary).then(|| not_executed_message(primary.node()))
     }
 
     /// Returns a future that resolves when the session should check again whether it must leave.
@@ -147,7 +157,7 @@ impl<'p> SessionDrain<'p> {
                 };
                 let is_stopping = |route: &RoutingState| match replica {
                     Some(_) => !route.serves_reads(node),
-                    None => route.stopping.contains(&node),
+                    None => route.must_leave(node),
                 };
                 // The proxy owns the sender, so the wait cannot fail.
                 let _ = proxy.route.subscribe().wait_for(is_stopping).await;
@@ -173,7 +183,14 @@ impl<'p> SessionDrain<'p> {
         let noticed_at = *self.noticed_at.get_or_insert_with(Instant::now);
         let is_expired = self.proxy.drain.stage() == DrainStage::Expired;
         let has_passed = |grace: Duration, since: Instant| is_expired || since.elapsed() >= grace;
+        let is_shutdown = self.proxy.drain.stage() > DrainStage::Serving
+            || self.proxy.route.borrow().stopping.contains(&node);
         match activity() {
+            SessionActivity::Pinned | SessionActivity::Opaque(_)
+                if !is_shutdown && !has_passed(DRAINED_GRACE, noticed_at) =>
+            {
+                None
+            }
             // A half-close is no way to end a running statement: mysqld takes it for a disconnect,
             // and ends a `SLEEP()` early with the result of a complete one.
             SessionActivity::InCommand | SessionActivity::Opaque(None) => None,

@@ -15,7 +15,7 @@ use super::server::{BackendSession, SESSION_ID_ATTRIBUTE};
 use super::state::SessionState;
 use crate::backend::BackendPrimaryOrReplica;
 use crate::backend::find_primary::find_primary;
-use crate::backend::find_read_backend::{ReadBackendPreference, try_read_backends};
+use crate::backend::find_read_backend::try_read_backends;
 use crate::backend::port_kind::{PortKind, RECONNECT_DELAY};
 use crate::gate::protocol::RequestedSessionKind;
 use crate::login::attributes::with_attribute;
@@ -302,7 +302,7 @@ async fn retry_declined(
         .await?
         .map(Credential::Password);
     let mut tried = BTreeSet::from([relay.server.served_by.node()]);
-    let search = ReadBackendPreference::PreferReplica;
+    let search = port.read_preference();
     let state = SessionState::default();
     while let Some(credential) = &credential
         && let Some(backend) =

@@ -85,7 +85,7 @@ impl<'a> Migration<'a> {
         // It must not look as if it had closed the session.
         let is_evicted = match relay.server.served_by {
             BackendPrimaryOrReplica::Replica(node) => {
-                is_idle && !self.proxy.route.borrow().healthy_replicas.contains(&node)
+                is_idle && !self.proxy.route.borrow().serves_reads(node)
             }
             BackendPrimaryOrReplica::Primary(_) => false,
         };
@@ -105,7 +105,7 @@ impl<'a> Migration<'a> {
 
     /// Names the freshness requirement instead of `obstacle`, if that has made a read-only session leave its replica.
     fn explain(&self, obstacle: MigrationError) -> CloseReason {
-        let freshness = self.port.freshness().filter(|_| !self.port.is_writable());
+        let freshness = self.port.read_only_freshness();
         match freshness.and_then(|freshness| freshness.close_reason()) {
             Some(cause) => {
                 let text = format!("Quorate: {cause}. Reconnect to try again.");
@@ -242,7 +242,7 @@ impl<'a> Migration<'a> {
         if !self.port.is_writable() && matches!(served_by, BackendPrimaryOrReplica::Primary(_)) {
             let since = connected_at.max(self.replica_searched_at.unwrap_or(connected_at));
             sleep_until(since + REPLICA_RETURN_DELAY).await;
-            let has_replica = |route: &RoutingState| !route.healthy_replicas.is_empty();
+            let has_replica = RoutingState::has_replica_for_applications;
             if proxy.route.subscribe().wait_for(has_replica).await.is_ok()
                 && let Ok(permit) = proxy.migration.idle_migration_permits.acquire().await
             {

@@ -51,12 +51,12 @@ pub(super) async fn prepare(
     }
     if !relay.state().view.has_locks() {
         match find_locked_server(relay, &client).await {
-            Ok(None) => wait_until_fresh(relay).await?,
-            Ok(Some(server)) => {
+            Ok(Some(server)) if relay.port.may_read_from(relay.proxy, server) => {
                 if let Err(cause) = move_to(relay, account, server).await {
                     return Ok(Err(SnapshotError::Move { server, cause }));
                 }
             }
+            Ok(_) => wait_until_fresh(relay).await?,
             Err(error) => return Ok(Err(SnapshotError::Lookup(error))),
         }
     }

@@ -117,7 +117,7 @@ impl<'p> SessionTracker<'p> {
                 || matches!(action, Action::RunFirst(_))
                 || info.as_ref().is_some_and(needs_no_wait),
         );
-        if let PortKind::ReadOnly(Some(freshness)) = self.port {
+        if let Some(freshness) = self.port.read_only_freshness() {
             let snapshot = info
                 .as_ref()
                 .map(|info| self.state.view.implicit_snapshot.for_command(info));
@@ -141,7 +141,7 @@ impl<'p> SessionTracker<'p> {
 
     /// Sets whether the next requests on the read-only port go to the replica without waiting for it.
     pub(super) fn skip_freshness_waits(&self, skips: bool) {
-        if let PortKind::ReadOnly(Some(freshness)) = self.port {
+        if let Some(freshness) = self.port.read_only_freshness() {
             freshness.set_skips_waits(skips);
         }
     }
@@ -307,7 +307,7 @@ impl PumpHooks for SessionTracker<'_> {
     fn on_sent_to_client(&mut self, bytes: &[u8]) {
         self.metrics.to_client.inc_by(bytes.len() as u64);
         // With TLS, a request counts as sent before its wait has ended.
-        if let PortKind::ReadOnly(Some(freshness)) = self.port
+        if let Some(freshness) = self.port.read_only_freshness()
             && freshness.take_has_snapshot()
         {
             self.state.view.implicit_snapshot = ImplicitSnapshot::Confirmed;

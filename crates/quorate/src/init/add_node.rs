@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use quorate_client::cluster::address::NodeAddressArgs;
-use quorate_client::cluster::members::{change_members, fetch_members};
+use quorate_client::cluster::members::{change_members, fetch_members, require_placement};
 use quorate_client::cluster::status;
 use quorate_client::files::access::create_private_dir;
 use quorate_client::files::ca::CertificateAuthority;
@@ -18,11 +18,11 @@ use quorate_client::files::replace::replace_files;
 use quorate_client::output::json::OutputArgs;
 use quorate_client::output::shell::{local_path_arg, shell_quote};
 use quorate_client::output::time::now;
-use quorate_config::PeerConfig;
-use quorate_types::{Incarnation, Members, NodeId, Standing};
+use quorate_config::{Config, PeerConfig};
+use quorate_types::{Incarnation, Member, Members, NodeId, Priority, Standing};
 use quorate_wire::status_json::StatusJson;
-use quorate_wire::v1::AddMember;
 use quorate_wire::v1::change_member_request::Change;
+use quorate_wire::v1::{AddMember, PlaceMember};
 
 use super::add::new_node_dirs;
 use super::{GeneratedClusterFilesReport, relative_paths, write};
@@ -38,7 +38,7 @@ const NEEDS_INIT_DIR: &str =
 pub(crate) struct AddNodeArgs {
     /// The host name or IP address of the machine. If a lost node had this host, the machine takes over its ID.
     host: String,
-    /// Remove this lost node. The new one is a witness or a learner if the lost one was.
+    /// Remove this lost node. The new one is a witness, a learner or a reporting replica if the lost one was.
     #[arg(long, value_name = "ID")]
     replace: Option<u64>,
     /// Add a witness, which votes but runs no MySQL server.
@@ -47,6 +47,13 @@ pub(crate) struct AddNodeArgs {
     /// Add a learner, which serves reads but does not vote.
     #[arg(long)]
     learner: bool,
+    /// Add a reporting replica: a learner that serves only its own read-only port, and whose lag delays nothing.
+    #[arg(long, conflicts_with_all = ["witness", "learner"])]
+    reporting: bool,
+    /// The priority with which the node becomes the primary, from 0 (only if no other can) to 100 [default: that of the node
+    /// that it replaces, or 50].
+    #[arg(long, value_name = "NUMBER", allow_negative_numbers = true, conflicts_with_all = ["witness", "reporting"])]
+    priority: Option<Priority>,
     #[command(flatten)]
     at: NodeAddressArgs,
     #[command(flatten)]
@@ -57,6 +64,9 @@ pub(crate) struct AddNodeArgs {
 struct NodeAddition {
     machine: NodeIdHostAndRole,
     votes: bool,
+    is_reporting: bool,
+    /// Set if the node needs another priority than the log has for it.
+    priority: Option<Priority>,
     /// Whether the node takes over the ID of a member on the same host.
     is_member: bool,
     /// The member to remove first.
@@ -94,21 +104,7 @@ pub(crate) async fn run(args: &AddNodeArgs) -> anyhow::Result<()> {
     let dirs = new_node_dirs(&out, &cluster, machines, &authority, &port_files)?;
     let addresses = cluster.addresses(machines);
 
-    if let Some(lost) = addition.removal {
-        eprintln!("{}", change_members(&args.at, Change::Remove(lost)).await?);
-    }
-    if !addition.is_member {
-        let PeerConfig { grpc, gate, .. } = addresses[&id].clone();
-        let add = AddMember {
-            node: id,
-            address: grpc,
-            gate_address: gate,
-            votes: addition.votes,
-        };
-        change_members(&args.at, Change::Add(add))
-            .await
-            .context("failed to add the node; run the command again")?;
-    }
+    addition.register(&args.at, addresses[&id].clone()).await?;
     let removed = members
         .iter()
         .filter(|(_, member)| member.standing == Standing::Removed)
@@ -213,37 +209,98 @@ impl AddNodeArgs {
         let predecessor = on_host
             .or(self.replace)
             .and_then(|id| Some((id, members.get(&NodeId(id))?)));
-        let was_witness = predecessor.is_some_and(|(id, member)| {
-            match member.incarnation == Incarnation::default() {
-                // The log has the kind of a node only after its first start.
-                true => cluster
-                    .nodes
-                    .get(&id)
-                    .is_some_and(|node| node.config.witness),
-                false => member.witness,
-            }
-        });
-        let was_learner =
-            predecessor.is_some_and(|(_, member)| member.standing == Standing::Learner);
-        ensure!(
-            on_host.is_none() || was_learner || !self.learner,
-            "{host} is a voter; remove it with `quorate members remove` first"
-        );
-        machine.witness =
-            self.witness || was_witness || former.is_some_and(|config| config.witness);
         let own_id = machine.id;
-        Ok(NodeAddition {
+        let addition = NodeAddition {
             machine,
-            votes: !(self.learner || was_learner || former.is_some_and(|config| config.learner)),
+            votes: !(self.learner || self.reporting),
+            is_reporting: self.reporting,
+            priority: self.priority,
             is_member: on_host.is_some(),
             removal: self
                 .replace
                 .filter(|id| *id != own_id && listed().any(|known| known == *id)),
-        })
+        };
+        let predecessor_config =
+            predecessor.and_then(|(id, _)| Some(&cluster.nodes.get(&id)?.config));
+        let addition = self.inherit(
+            addition,
+            predecessor.map(|(_, member)| member),
+            predecessor_config.or(former),
+        )?;
+        if addition.is_reporting || addition.priority.is_some() {
+            require_placement(members)?;
+        }
+        Ok(addition)
+    }
+
+    /// Gives the new node the kind and the priority of the node whose place it takes, which has `config`.
+    fn inherit(
+        &self,
+        mut new: NodeAddition,
+        member: Option<&Member>,
+        config: Option<&Config>,
+    ) -> anyhow::Result<NodeAddition> {
+        // The log has the kind of a node only after its first start.
+        let (was_witness, was_reporting) =
+            match member.filter(|it| it.incarnation != Incarnation::default()) {
+                Some(member) => (member.witness, member.placement.is_reporting),
+                None => config
+                    .map(|it| (it.witness, it.placement.reporting))
+                    .unwrap_or_default(),
+            };
+        let was_learner = match member {
+            Some(member) => member.standing == Standing::Learner,
+            None => config.is_some_and(|config| config.learner),
+        };
+        ensure!(
+            !new.is_member || was_learner || new.votes,
+            "{} is a voter; remove it with `quorate members remove` first",
+            new.machine.host
+        );
+        new.machine.witness = self.witness || was_witness;
+        new.votes &= !was_learner;
+        new.is_reporting |= was_reporting;
+        let inherited = member.map(|member| member.placement.priority);
+        new.priority = new
+            .priority
+            .or(inherited.filter(|it| *it != Priority::default() && !new.machine.witness));
+        Ok(new)
     }
 }
 
 impl NodeAddition {
+    async fn register(
+        &self,
+        at: &NodeAddressArgs,
+        addresses: PeerConfig<String>,
+    ) -> anyhow::Result<()> {
+        let node = self.machine.id;
+        if let Some(lost) = self.removal {
+            eprintln!("{}", change_members(at, Change::Remove(lost)).await?);
+        }
+        let add = AddMember {
+            node,
+            address: addresses.grpc,
+            gate_address: addresses.gate,
+            votes: self.votes,
+        };
+        let place = self.priority.map(|priority| PlaceMember {
+            node,
+            priority: Some(priority.into()),
+            is_drained: None,
+        });
+        let changes = [
+            (!self.is_member).then_some(Change::Add(add)),
+            place.map(Change::Place),
+        ];
+        for change in changes.into_iter().flatten() {
+            change_members(at, change)
+                .await
+                .context("failed to add the node; run the command again")?;
+        }
+        Ok(())
+    }
+
     /// Renders the remaining steps. Indented lines are shell commands.
     fn instructions(&self, out: &Path, template: NodeId, members: &Members) -> String {
         let (id, host, name) = (self.machine.id, &self.machine.host, self.machine.dir_name());
@@ -251,6 +308,8 @@ impl NodeAddition {
         let to = shell_quote(&format!("{}:", host.bracketed()));
         let role = if self.votes {
             "becomes a voter once it has caught up"
+        } else if self.is_reporting {
+            "serves reports on its read-only port"
         } else {
             "stays a learner"
         };

@@ -30,6 +30,8 @@ admit_without_migration = true
 const DEFAULT_PORTS: &str = r#"read_write = ["127.0.0.1:7010", "/run/quorate-proxy/read-write.sock"]
 read_only = ["127.0.0.1:7011", "/run/quorate-proxy/read-only.sock"]
 read_write_split = ["127.0.0.1:7018", "/run/quorate-proxy/split.sock"]
+# Reaches only the reporting replicas.
+# reporting = "127.0.0.1:7020"
 "#;
 const CONFIG_END: &str = r#"# /live, /ready and /metrics
 http = "127.0.0.1:7017"

@@ -77,6 +77,12 @@ alter_table = "online_or_plain"
     if !machine.witness {
         text.push_str(&render_mysqld(source));
     }
+    if let Some(priority) = plan.priorities.get(&machine.id) {
+        let _ = write!(
+            text,
+            "\n[placement]\n# Used when the node first joins. Change it later with `quorate members set`.\ninitial_priority = {priority}\n"
+        );
+    }
     text + &render_peers(machines)
 }
 

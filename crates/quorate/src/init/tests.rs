@@ -78,6 +78,7 @@ fn two_servers_get_witness() {
         add: Vec::new(),
         add_witness: None,
         witness: None,
+        priority: Vec::new(),
         prometheus: false,
         proxy: Vec::new(),
         from: None,

@@ -22,6 +22,9 @@ pub(super) enum MembershipChangeKind {
     Add,
     Promote,
     Remove,
+    Set,
+    Drain,
+    Undrain,
 }
 
 /// The result of `quorate members list`, ordered by node ID.
@@ -36,6 +39,9 @@ struct MemberEntry {
     id: u64,
     membership: String,
     witness: bool,
+    priority: u32,
+    drained: bool,
+    reporting: bool,
     joined: bool,
     raft_role: Option<String>,
     role: Option<String>,
@@ -53,6 +59,9 @@ impl MemberList {
                 id: id.0,
                 membership: member.standing.to_string(),
                 witness: member.witness,
+                priority: member.placement.priority.into(),
+                drained: member.placement.is_drained,
+                reporting: member.placement.is_reporting,
                 joined: member.incarnation != Incarnation::default(),
                 raft_role: node.map(|node| node.raft.to_string()),
                 role: node.map(|node| node.role.clone()),
@@ -77,17 +86,19 @@ impl MemberList {
             "GATE",
             "MYSQL",
             "SERVER UUID",
+            "PRIORITY",
         ];
         format_table(header, self.members.iter().map(MemberEntry::row))
     }
 }
 
 impl MemberEntry {
-    fn row(&self) -> [String; 8] {
+    fn row(&self) -> [String; 9] {
         let or_dash = |cell: &Option<String>| cell.as_deref().unwrap_or("-").to_owned();
         let detail = match (self.joined, self.witness) {
             (false, _) => ", not joined yet",
             (true, true) => " (witness)",
+            (true, false) if self.reporting => " (reporting)",
             (true, false) => "",
         };
         [
@@ -99,6 +110,11 @@ impl MemberEntry {
             self.gate_address.clone(),
             self.mysql_version.clone().unwrap_or_default(),
             or_dash(&self.server_uuid),
+            match (self.witness, self.drained) {
+                (true, _) => "-".to_owned(),
+                (false, true) => format!("{} (drained)", self.priority),
+                (false, false) => self.priority.to_string(),
+            },
         ]
     }
 }

@@ -106,12 +106,12 @@ impl ReplicationRoleStateMachine {
     }
 
     fn warn_about_older_peers(&self, effects: &mut Vec<RoleEffect>) {
-        let Some(own) = self.series else { return };
-        for peer in self.peers.iter().filter(|peer| peer.series < own) {
+        let own = self.rank.series;
+        for peer in self.peers.iter().filter(|peer| peer.rank.series < own) {
             effects.push(RoleEffect::Report(format!(
                 "promoting a MySQL {}.{} server although node {} runs {}.{}, which may be unable \
                  to apply its transactions",
-                own.0, own.1, peer.node, peer.series.0, peer.series.1
+                own.0, own.1, peer.node, peer.rank.series.0, peer.rank.series.1
             )));
         }
     }

@@ -45,14 +45,11 @@ impl ReplicationRoleStateMachine {
             RoleInput::ForceRecovery => self.force_recovery(now, effects),
             RoleInput::ErrantAccepted => self.on_errant_accepted(now, effects),
             RoleInput::Bypassed { epoch, reason } => self.on_bypassed(epoch, reason, effects),
-            RoleInput::Peers(peers) => self.peers = peers,
-            RoleInput::Series(series) => self.series = Some(series),
-            RoleInput::DataMismatch(has_mismatch) => self.has_mismatch = has_mismatch,
-            RoleInput::Marked(is_marked) => self.is_marked = is_marked,
-            RoleInput::CannotCommit(is_blocked) => {
-                self.blocked_since = is_blocked.then(|| self.blocked_since.unwrap_or(now));
+            RoleInput::Ranks { own, peers } => {
+                (self.rank, self.peers) = (own, peers);
+                self.blocked_since = own.cannot_commit.then(|| self.blocked_since.unwrap_or(now));
             }
-            RoleInput::LagsBehindPeer(lags) => self.lags_behind_peer = lags,
+            RoleInput::Marked(is_marked) => self.is_marked = is_marked,
             RoleInput::LogFull(full) => self.write_limit.log_full = full,
             RoleInput::Switchover { to } => {
                 let possible =

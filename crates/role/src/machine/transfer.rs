@@ -1,7 +1,7 @@
 //! Leadership transfers: deciding which node should be the Raft leader, and handing leadership to
 //! it (protocol 4.1, 4.3).
 
-use quorate_types::{LeaderId, NodeId};
+use quorate_types::{LeaderId, NodeId, TakeoverRank};
 
 use crate::input::{FailoverCandidate, RoleEffect, Tick};
 use crate::machine::ReplicationRoleStateMachine;
@@ -110,10 +110,12 @@ impl ReplicationRoleStateMachine {
             .blocked_since
             .is_some_and(|since| now >= since + self.timing.transfer_interval);
         let peers = self.peers.iter();
-        let best =
-            FailoverCandidate::best(peers.filter(|peer| !stays_blocked || peer.can_commit()))?;
-        let is_worse = best.has_mismatch && !self.has_mismatch && !stays_blocked;
-        (best.lag == 0 && !is_worse).then_some(best)
+        let best = FailoverCandidate::best(
+            peers.filter(|peer| !stays_blocked || !peer.rank.cannot_commit),
+        )?;
+        let is_worse = best.rank.may_differ && !self.rank.may_differ && !stays_blocked;
+        let is_ready = best.rank.backlog == 0 && !best.rank.cannot_commit;
+        (is_ready && !is_worse).then_some(best)
     }
 
     pub(crate) fn leadership_claim(&self, now: Tick) -> LeadershipTransferDecision {
@@ -129,7 +131,7 @@ impl ReplicationRoleStateMachine {
             }
             MysqldLifecycleState::Promoting { advanced_at, .. }
                 if now < *advanced_at + self.timing.promotion_stall
-                    && !(self.lags_behind_peer && self.has_better_peer(now)) =>
+                    && !self.is_promotion_misplaced(now) =>
             {
                 LeadershipTransferDecision::Keep
             }
@@ -254,10 +256,20 @@ impl ReplicationRoleStateMachine {
         !self.is_stepping_down() && !self.has_better_peer(now)
     }
 
-    /// Returns whether a peer would be a better primary. In order of priority, that is a peer
-    /// without a data mismatch if this server has one, a peer with an older release series (which
-    /// may be unable to apply this server's transactions), or a peer with a clearly shorter apply
-    /// backlog.
+    /// Returns whether a peer is better in promptness or placement. Its data and its release series count only before the
+    /// promotion, which itself changes what is known about this server's data.
+    fn is_promotion_misplaced(&self, now: Tick) -> bool {
+        let is_better_placed = self.best_candidate(None).is_some_and(|best| {
+            self.rank.yields_to(TakeoverRank {
+                may_differ: self.rank.may_differ,
+                series: self.rank.series,
+                ..best.rank
+            })
+        });
+        is_better_placed && self.has_better_peer(now)
+    }
+
+    /// Returns whether a peer would be a better primary.
     ///
     /// Returns `false` if leadership came back soon after a transfer, so that the cluster still
     /// gets a primary if that peer cannot be elected.
@@ -266,25 +278,25 @@ impl ReplicationRoleStateMachine {
             return false;
         };
         // A blocked peer may have to wait for a whole interval before it returns the leadership.
-        let window = match best.can_commit() {
-            true => self.timing.transfer_interval,
-            false => self.timing.transfer_interval * 3 / 2,
+        let window = match best.rank.cannot_commit {
+            false => self.timing.transfer_interval,
+            true => self.timing.transfer_interval * 3 / 2,
         };
         let was_reelected = self
             .last_transfer_at
             .is_some_and(|started_at| now < started_at + window);
-        !was_reelected
-            && (best.has_mismatch, Some(best.series), false)
-                < (self.has_mismatch, self.series, self.lags_behind_peer)
+        !was_reelected && self.rank.yields_to(best.rank)
     }
 
     /// Returns whether `node` runs a newer release series than this server or a healthy peer, which
     /// should be the primary instead.
     pub(crate) fn has_newer_series(&self, node: NodeId) -> bool {
         let healthy = self.peers.iter().filter(|peer| peer.healthy);
-        let oldest = healthy.map(|peer| peer.series).chain(self.series).min();
-        let peer = self.peers.iter().find(|peer| peer.node == node);
-        peer.is_some_and(|peer| Some(peer.series) > oldest)
+        let oldest = healthy.fold(self.rank.series, |oldest, peer| {
+            oldest.min(peer.rank.series)
+        });
+        let mut peers = self.peers.iter();
+        peers.any(|peer| peer.node == node && peer.rank.series > oldest)
     }
 
     pub(crate) fn is_candidate(&self, node: NodeId) -> bool {

@@ -189,7 +189,7 @@ proptest! {
                 },
                 RandomEvent::Exited => RoleInput::Server(MysqldHealthEvent::Exited),
                 RandomEvent::Health(healthy) => RoleInput::Server(MysqldHealthEvent::ReplicaHealth(healthy)),
-                RandomEvent::Peers(healthy) => RoleInput::Peers(vec![FailoverCandidate { healthy, ..candidate(OTHER, 0) }]),
+                RandomEvent::Peers(healthy) => ranks(vec![FailoverCandidate { healthy, ..candidate(OTHER, 0) }]),
                 RandomEvent::Switchover => RoleInput::Switchover { to: OTHER },
                 RandomEvent::LogFull(full) => RoleInput::LogFull(full),
                 RandomEvent::OtherLeaderEntry => {

@@ -8,8 +8,7 @@ fn health(is_healthy: bool) -> RoleInput {
 
 fn replica_with_candidate() -> TestNode {
     let mut node = TestNode::replica();
-    node.step(RoleInput::Series(SERIES));
-    node.step(RoleInput::Peers(vec![candidate(OTHER, 0)]));
+    node.step(ranks(vec![candidate(OTHER, 0)]));
     node
 }
 
@@ -66,5 +65,11 @@ fn hands_over_at_once_after_an_older_error() {
 #[test]
 fn hands_over_at_once_to_a_better_peer() {
     let mut node = leader_with_failed_applier();
-    assert!(has_transfer(&node.step(RoleInput::LagsBehindPeer(true))));
+    assert!(has_transfer(&node.step(RoleInput::Ranks {
+        own: TakeoverRank {
+            is_behind: true,
+            ..own_rank()
+        },
+        peers: vec![candidate(OTHER, 0)]
+    })));
 }

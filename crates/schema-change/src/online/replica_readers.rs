@@ -60,7 +60,7 @@ pub(super) async fn find_replica_reader(
     let replicas = view
         .nodes
         .iter()
-        .filter(|(_, node)| node.role == Role::Replica);
+        .filter(|(_, node)| node.role == Role::Replica && !node.placement.is_reporting);
     let replies = replicas.map(|(id, _)| ask(host, *id, request.clone()));
     join_all(replies).await.into_iter().flatten().next()
 }

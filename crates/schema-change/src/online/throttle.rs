@@ -55,7 +55,9 @@ impl ChunkSizer {
 /// Returns the healthy replica with the highest lag, and that lag, if it exceeds [`LAG_MAX_MS`].
 pub(super) fn lagging_replica(view: &ClusterView) -> Option<(NodeId, Duration)> {
     let replicas = view.nodes.iter();
-    let replicas = replicas.filter(|(_, node)| node.role == Role::Replica && node.healthy);
+    let replicas = replicas.filter(|(_, node)| {
+        node.role == Role::Replica && node.healthy && !node.placement.is_reporting
+    });
     let (id, node) = replicas.max_by_key(|(_, node)| node.lag_ms)?;
     (node.lag_ms > LAG_MAX_MS).then_some((*id, Duration::from_millis(node.lag_ms)))
 }

@@ -22,6 +22,11 @@ fn node_view(role: Role) -> NodeView {
         is_stopping: role == Role::Primary,
         server_version: "9.7.4".to_owned(),
         learner: role == Role::Cloning,
+        placement: quorate_types::Placement {
+            priority: quorate_types::Priority::MAX,
+            is_drained: role == Role::Replica,
+            is_reporting: role == Role::Cloning,
+        },
         sessions: 12,
         kept_cuts: vec![DiscardedTransactions {
             at_ms: 1_700_000_000_000,

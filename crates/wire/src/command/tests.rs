@@ -76,13 +76,13 @@ fn member() -> impl Strategy<Value = Member> {
     let standing =
         prop::sample::select(vec![Standing::Voter, Standing::Learner, Standing::Removed]);
     let numbers = (any::<u64>(), any::<u32>());
-    let part = (standing, any::<bool>());
+    let part = (standing, any::<[bool; 3]>(), 0..=100_u32);
     (numbers, prop::option::of(uuid()), texts, part).prop_map(
         |(
             (incarnation, apply_level),
             server_uuid,
             (version, address, gate, mysql),
-            (standing, witness),
+            (standing, [witness, is_drained, is_reporting], priority),
         )| Member {
             incarnation: Incarnation(incarnation),
             server_uuid,
@@ -93,6 +93,11 @@ fn member() -> impl Strategy<Value = Member> {
             apply_level,
             standing,
             witness,
+            placement: quorate_types::Placement {
+                priority: priority.try_into().unwrap(),
+                is_drained,
+                is_reporting,
+            },
         },
     )
 }

@@ -213,6 +213,22 @@ pub struct Member {
     /// Whether the node is a witness, which stores the Raft log but runs no mysqld.
     #[prost(bool, tag = "10")]
     pub witness: bool,
+    /// Unset if it has only default values.
+    #[prost(message, optional, tag = "11")]
+    pub placement: ::core::option::Option<Placement>,
+}
+/// The work that the operator wants a member's server to get.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Placement {
+    /// From 0 to 100. Among equally suitable servers, the highest becomes the primary. Unset means 50.
+    #[prost(uint32, optional, tag = "1")]
+    pub priority: ::core::option::Option<u32>,
+    /// Whether the server gets no reads, and is the primary only if no other can be.
+    #[prost(bool, tag = "2")]
+    pub is_drained: bool,
+    /// Whether the member is a learner that serves only reports.
+    #[prost(bool, tag = "3")]
+    pub is_reporting: bool,
 }
 /// Cluster-wide settings.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2193,6 +2209,9 @@ pub struct Node {
     /// The position of the node's record of the scheduled events, from which it needs the log.
     #[prost(bytes = "bytes", optional, tag = "91")]
     pub events_gtid_set: ::core::option::Option<::prost::bytes::Bytes>,
+    /// From the Raft log.
+    #[prost(message, optional, tag = "92")]
+    pub placement: ::core::option::Option<Placement>,
 }
 /// The status of replication from an external source.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2674,7 +2693,7 @@ pub struct MembersReply {
 pub struct ChangeMemberRequest {
     #[prost(message, optional, tag = "60")]
     pub by: ::core::option::Option<OrderedBy>,
-    #[prost(oneof = "change_member_request::Change", tags = "1, 2, 3")]
+    #[prost(oneof = "change_member_request::Change", tags = "1, 2, 3, 4, 5")]
     pub change: ::core::option::Option<change_member_request::Change>,
 }
 /// Nested message and enum types in `ChangeMemberRequest`.
@@ -2689,7 +2708,22 @@ pub mod change_member_request {
         /// The id of a node to remove. If it is the primary, it switches over first.
         #[prost(uint64, tag = "3")]
         Remove(u64),
+        #[prost(message, tag = "4")]
+        Place(super::PlaceMember),
+        /// Whether the primary stays on its node until its epoch ends, although another has a higher priority.
+        #[prost(bool, tag = "5")]
+        HoldsPrimary(bool),
     }
+}
+/// Changes the given parts of a member's `Placement`.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PlaceMember {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    #[prost(uint32, optional, tag = "2")]
+    pub priority: ::core::option::Option<u32>,
+    #[prost(bool, optional, tag = "3")]
+    pub is_drained: ::core::option::Option<bool>,
 }
 /// Allows a node that no config file lists to join the cluster. It becomes a learner when it sends a
 /// Join request.
@@ -3677,7 +3711,7 @@ pub mod admin_client {
                 .insert(GrpcMethod::new("quorate.v1.Admin", "CopyInstallation"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Adds, promotes or removes a member. Any node forwards the request to the leader, which makes
+        /// Adds, promotes, places or removes a member. Any node forwards the request to the leader, which makes
         /// one change at a time.
         pub async fn change_member(
             &mut self,
@@ -4007,7 +4041,7 @@ pub mod admin_server {
             tonic::Response<Self::CopyInstallationStream>,
             tonic::Status,
         >;
-        /// Adds, promotes or removes a member. Any node forwards the request to the leader, which makes
+        /// Adds, promotes, places or removes a member. Any node forwards the request to the leader, which makes
         /// one change at a time.
         async fn change_member(
             &self,
@@ -9220,6 +9254,8 @@ pub mod proxy_view {
         pub lag_transactions: u64,
         #[prost(uint64, tag = "8")]
         pub sessions: u64,
+        #[prost(message, optional, tag = "9")]
+        pub placement: ::core::option::Option<super::Placement>,
     }
     /// The settings of the node's own application ports.
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -2,17 +2,19 @@
 
 use std::sync::Arc;
 
-use quorate_role::{FailoverCandidate, ReleaseSeries, RoleInput};
-use quorate_types::{ClusterView, Epoch, NodeId, NodeView, Role, Rule};
+use quorate_consensus::RaftNodeStatus;
+use quorate_role::{FailoverCandidate, RoleInput};
+use quorate_types::{
+    ClusterView, Epoch, NodeId, NodeView, ReleaseSeries, Role, Rule, TakeoverPurpose, TakeoverRank,
+    takeover_ranks,
+};
 use tokio::time::Instant;
 
 use super::log_shipping::LogShipping;
 use crate::core::context::NodeContext;
-use crate::core::leader::candidates::{release_series, to_candidate};
 
-/// The apply time, in milliseconds, that a leadership transfer must save to be worthwhile. The
-/// transfer itself takes less.
-const TRANSFER_GAIN_MS: u64 = 300;
+/// A follower that is missing at most this many log entries gets them during a leadership transfer.
+const TRANSFER_ENTRIES_MAX: u64 = 256;
 
 /// Derives read eligibility and the inputs of the role state machine from each new cluster view.
 pub(crate) struct ClusterViewEvaluator {
@@ -21,17 +23,10 @@ pub(crate) struct ClusterViewEvaluator {
     last_epoch: Option<Epoch>,
     leader_contact_at: Instant,
     log_shipping: LogShipping,
-    last_sent: LastSentRoleMachineInputs,
-}
-
-/// The values that were last sent to the role state machine, so that only changes are sent.
-#[derive(Default)]
-struct LastSentRoleMachineInputs {
-    candidates: Vec<FailoverCandidate>,
-    series: Option<ReleaseSeries>,
-    differs: bool,
-    cannot_commit: bool,
-    lags: bool,
+    /// The last known release series of this node's server.
+    series: ReleaseSeries,
+    /// The ranks that were last sent to the role state machine, so that only changes are sent.
+    last_sent: Option<RoleInput>,
 }
 
 impl ClusterViewEvaluator {
@@ -41,7 +36,8 @@ impl ClusterViewEvaluator {
             last_epoch: None,
             leader_contact_at: Instant::now(),
             log_shipping: LogShipping::default(),
-            last_sent: LastSentRoleMachineInputs::default(),
+            series: ReleaseSeries::default(),
+            last_sent: None,
         }
     }
 
@@ -53,7 +49,11 @@ impl ClusterViewEvaluator {
             .serving
             .set_serves_reads(self.may_serve_reads(view));
         self.last_epoch = view.primary.and(view.epoch).or(self.last_epoch);
-        self.send_role_inputs(view).await;
+        let ranks = self.ranks(view);
+        if self.last_sent.as_ref() != Some(&ranks) {
+            self.last_sent = Some(ranks.clone());
+            self.context.notify_control(ranks).await;
+        }
     }
 
     fn may_serve_reads(&self, view: &ClusterView) -> bool {
@@ -72,56 +72,14 @@ impl ClusterViewEvaluator {
             && self.leader_contact_at.elapsed() < self.context.config.timing.ro_stale_max
     }
 
-    async fn send_role_inputs(&mut self, view: &ClusterView) {
-        let own = view.nodes.get(&self.context.node());
-        let own_series = own.and_then(|own| release_series(&own.server_version));
-        let candidates = self.candidates(view, own_series.unwrap_or_default());
-        // A switchover has already chosen its target.
-        let handed_over = self.context.recent.switchover_epochs();
-        let is_switchover = self
-            .last_epoch
-            .is_some_and(|epoch| handed_over.contains(&epoch));
-        let current = LastSentRoleMachineInputs {
-            lags: !is_switchover && own.is_some_and(|own| lags_behind(own, &candidates, view)),
-            candidates,
-            series: own_series.or(self.last_sent.series),
-            differs: own.is_some_and(NodeView::may_differ),
-            cannot_commit: own.is_some_and(|own| !own.service.commit_problem.is_empty()),
-        };
-        let mut inputs = Vec::new();
-        if let Some(series) = current
-            .series
-            .filter(|_| current.series != self.last_sent.series)
-        {
-            inputs.push(RoleInput::Series(series));
-        }
-        if current.differs != self.last_sent.differs {
-            inputs.push(RoleInput::DataMismatch(current.differs));
-        }
-        if current.cannot_commit != self.last_sent.cannot_commit {
-            inputs.push(RoleInput::CannotCommit(current.cannot_commit));
-        }
-        if current.lags != self.last_sent.lags {
-            inputs.push(RoleInput::LagsBehindPeer(current.lags));
-        }
-        if current.candidates != self.last_sent.candidates {
-            inputs.push(RoleInput::Peers(current.candidates.clone()));
-        }
-        self.last_sent = current;
-        for input in inputs {
-            self.context.notify_control(input).await;
-        }
-    }
-
-    fn candidates(
-        &mut self,
-        view: &ClusterView,
-        own_series: ReleaseSeries,
-    ) -> Vec<FailoverCandidate> {
-        let raft = self.context.raft_view();
+    fn ranks(&mut self, view: &ClusterView) -> RoleInput {
+        let (node, raft) = (self.context.node(), self.context.raft_view());
+        let own = view.nodes.get(&node);
+        self.series = own
+            .and_then(NodeView::release_series)
+            .unwrap_or(self.series);
         // A leader without a server must ship its log first. A node that is missing entries could
         // not take over, and the failed transfer would end the term that the repairs need.
-        let own = view.nodes.get(&self.context.node());
         let is_server_down = own.is_some_and(|own| {
             matches!(own.role, Role::Repairing | Role::Cloning) || own.is_marked()
         });
@@ -132,116 +90,114 @@ impl ClusterViewEvaluator {
             true => self.log_shipping.observe(&raft, now),
             false => self.log_shipping = LogShipping::default(),
         }
-        let needs_no_wait = |id: NodeId| {
-            let matched = raft.matched.get(&id).copied().flatten();
-            !ships_log || matched >= raft.last_log || self.log_shipping.has_stalled(id, now)
-        };
-        let others = raft.voters.iter().filter(|id| **id != self.context.node());
-        let mut candidates = candidates(view, others, needs_no_wait, own_series);
+        let (mut own, mut peers) = rank_voters(view, node, &raft, self.series);
         let pending_checks = self.context.shared.pending_checks.borrow();
-        for candidate in &mut candidates {
+        for peer in &mut peers {
+            let matched = raft.matched.get(&peer.node).copied().flatten();
+            peer.healthy &= !ships_log
+                || matched >= raft.last_log
+                || self.log_shipping.has_stalled(peer.node, now);
             // A pending consistency check may still find a mismatch, which is reason enough to
             // prefer another candidate.
-            candidate.has_mismatch |= pending_checks.may_affect(candidate.node);
+            peer.rank.may_differ |= pending_checks.may_affect(peer.node);
         }
-        candidates
+        let handed_over = self.context.recent.switchover_epochs();
+        if self
+            .last_epoch
+            .is_some_and(|epoch| handed_over.contains(&epoch))
+        {
+            own = own.as_chosen();
+        }
+        RoleInput::Ranks { own, peers }
     }
 }
 
-/// Returns whether the best other candidate would finish applying its backlog clearly sooner than
-/// this node's server.
-fn lags_behind(own: &NodeView, candidates: &[FailoverCandidate], view: &ClusterView) -> bool {
-    let nearest =
-        FailoverCandidate::best(candidates).and_then(|nearest| view.nodes.get(&nearest.node));
-    nearest.is_some_and(|peer| {
-        // An estimate can be wrong, so the peer must also be ahead in the log.
-        peer.executed.count() > own.executed.count()
-            && peer.busy_ms.saturating_add(TRANSFER_GAIN_MS) < own.busy_ms
-    })
-}
-
-/// Describes each of the other `voters` as a failover candidate: whether it could take over, and
-/// how far behind it is. A server of unknown version is assumed to be of the release series `own`.
-fn candidates<'a>(
+/// Returns the rank of the node `own`, and the other voters as failover candidates. A server of unknown version is
+/// assumed to be of the release series `own_series`.
+fn rank_voters(
     view: &ClusterView,
-    voters: impl Iterator<Item = &'a NodeId>,
-    needs_no_wait: impl Fn(NodeId) -> bool,
+    own: NodeId,
+    raft: &RaftNodeStatus,
     own_series: ReleaseSeries,
-) -> Vec<FailoverCandidate> {
-    let known = voters.filter_map(|id| Some((*id, view.nodes.get(id)?)));
-    known
-        .map(|(id, node)| {
-            let found = to_candidate(id, node, own_series);
-            FailoverCandidate {
-                healthy: found.healthy && needs_no_wait(id),
-                ..found
-            }
+) -> (TakeoverRank, Vec<FailoverCandidate>) {
+    let nodes = view.nodes.iter().map(|(id, node)| (*id, node));
+    let (able, unable): (Vec<_>, Vec<_>) = nodes
+        .filter(|(id, _)| *id == own || raft.voters.contains(id))
+        .partition(|(id, node)| {
+            *id == own && matches!(node.role, Role::Replica | Role::Promoting)
+                || node.takeover_obstacle(TakeoverPurpose::Failover).is_none()
+        });
+    let candidates = |nodes: &[_], healthy| {
+        let ranks = takeover_ranks(nodes, own_series).into_iter();
+        ranks.map(move |(rank, node)| FailoverCandidate {
+            node,
+            healthy,
+            rank,
         })
-        .collect()
+    };
+    let mut peers: Vec<_> = candidates(&able, true)
+        .chain(candidates(&unable, false))
+        .collect();
+    let own = peers.extract_if(.., |peer| peer.node == own).next();
+    let own = own.map(|own| own.rank).unwrap_or_default();
+    for peer in &mut peers {
+        // The last report of a node that has just failed still looks good. Only its response to this leader shows that a
+        // transfer for the sake of its priority costs little.
+        let matched = raft.matched.get(&peer.node).copied().flatten();
+        let has_log = matched.is_some_and(|matched| {
+            raft.last_log.unwrap_or_default().0 <= matched.0.saturating_add(TRANSFER_ENTRIES_MAX)
+        });
+        peer.rank.is_behind |= peer.rank.priority < own.priority && !has_log;
+    }
+    (own, peers)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::testing::{cluster, up_to};
+    use quorate_types::{LogIndex, Priority};
 
-    fn node(role: Role, healthy: bool, behind: u64, server_version: &str) -> NodeView {
+    use super::*;
+    use crate::testing::{cluster, node, up_to};
+
+    fn replica(executed: u64, busy_ms: u64) -> NodeView {
         NodeView {
-            role,
-            healthy,
-            lag_transactions: behind,
-            server_version: server_version.to_owned(),
-            ..NodeView::default()
+            executed: up_to(executed),
+            busy_ms,
+            ..node(Role::Replica, true)
         }
     }
 
-    #[test]
-    fn lags_only_if_peer_is_ahead_and_clearly_faster() {
-        let replica = |executed, busy_ms| NodeView {
-            executed: up_to(executed),
-            busy_ms,
-            ..node(Role::Replica, true, 0, "9.7.4")
+    /// Returns whether node 1 yields to node 2, which has acknowledged `matched` of its 1000 log entries.
+    fn yields(own: NodeView, peer: NodeView, matched: Option<u64>) -> bool {
+        let raft = RaftNodeStatus {
+            voters: [1, 2].map(NodeId).into(),
+            last_log: Some(LogIndex(1000)),
+            matched: [(NodeId(2), matched.map(LogIndex))].into(),
+            ..RaftNodeStatus::default()
         };
-        let lags = |own: NodeView, peer| {
-            let view = cluster([peer]);
-            let peers = candidates(
-                &view,
-                [NodeId(1)].iter(),
-                |_| true,
-                ReleaseSeries::default(),
-            );
-            lags_behind(&own, &peers, &view)
-        };
-        assert!(lags(replica(5, 9000), replica(9, 400)));
-        assert!(!lags(replica(5, 600), replica(9, 400)));
-        assert!(!lags(replica(5, 9000), replica(5, 0)));
+        let view = cluster([own, peer, replica(99, 0)]);
+        let (own, peers) = rank_voters(&view, NodeId(1), &raft, ReleaseSeries::default());
+        FailoverCandidate::best(&peers).is_some_and(|best| own.yields_to(best.rank))
     }
 
     #[test]
-    fn only_healthy_voting_replicas_are_candidates() {
-        let replica = |behind| node(Role::Replica, true, behind, "9.7.4");
-        let view = cluster([
-            replica(3),
-            node(Role::Replica, false, 0, "9.7.4"),
-            node(Role::Cloning, true, 0, "9.7.4"),
-            replica(0),
-            replica(7),
-            node(Role::Replica, true, 1, ""),
-        ]);
-        // Node 5 is a learner, and node 7 has never reported.
-        let voters = [1, 2, 3, 4, 6, 7].map(NodeId);
-        let own = ReleaseSeries::default();
-        let found = candidates(&view, voters.iter(), |id| id != NodeId(4), own);
-        let actual = found.iter().map(|one| (one.node.0, one.healthy, one.lag));
-        let expected = [
-            (1, true, 3),
-            (2, false, 0),
-            (3, false, 0),
-            (4, false, 0),
-            (6, true, 1),
-        ];
-        assert_eq!(actual.collect::<Vec<_>>(), expected);
-        assert_eq!(found[0].series, release_series("9.7.4").unwrap());
-        assert_eq!(found[4].series, own);
+    fn yields_only_to_a_healthy_voter_that_is_ahead_and_clearly_faster() {
+        assert!(yields(replica(5, 9000), replica(9, 400), None));
+        assert!(!yields(replica(5, 600), replica(9, 400), None));
+        assert!(!yields(replica(5, 9000), replica(5, 0), None));
+        let unhealthy = NodeView {
+            healthy: false,
+            ..replica(9, 0)
+        };
+        assert!(!yields(replica(5, 9000), unhealthy, None));
+    }
+
+    #[test]
+    fn yields_to_a_preferred_peer_only_after_its_response() {
+        let mut preferred = replica(5, 0);
+        preferred.placement.priority = Priority::MAX;
+        for (matched, expected) in [(None, false), (Some(10), false), (Some(999), true)] {
+            assert_eq!(yields(replica(5, 0), preferred.clone(), matched), expected);
+        }
     }
 }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex as StdMutex;
+use quorate_mysqld::Version;
 use quorate_types::{
     ClonePermit, ClonePermitChange, ClusterView, Command, Incarnation, LogReadError, Member,
     NodeId, Role, Standing,
@@ -17,7 +18,6 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::core::context::NodeContext;
-use crate::core::leader::candidates::release_series;
 use crate::core::leadership::{CommitError, LEADER_STEP_TIMEOUT, LeaderHandle, LeadershipError};
 use crate::tasks::BackgroundTasks;
 
@@ -319,13 +319,16 @@ impl ClonePermitManager {
 fn choose_donor(view: &ClusterView, request: &ClonePermitRequest) -> Result<NodeId, NoDonorError> {
     let recipient = view.nodes.get(&request.node);
     let prefers_primary = recipient.is_some_and(|node| !node.differs.is_empty());
+    let series = Version::parse(&request.server_version)
+        .ok()
+        .map(Version::series);
     let (mut found, mut obstacles) = (Vec::new(), Vec::new());
     for (id, node) in view.nodes.iter().filter(|(id, _)| **id != request.node) {
         let obstacle = if !node.has_fit_server() {
             DonorIneligibleReason::Unfit(node.role)
         } else if node.is_marked() {
             DonorIneligibleReason::Marked
-        } else if release_series(&node.server_version) != release_series(&request.server_version) {
+        } else if node.release_series() != series {
             DonorIneligibleReason::OtherSeries {
                 donor: node.server_version.clone(),
                 recipient: request.server_version.clone(),
@@ -338,7 +341,8 @@ fn choose_donor(view: &ClusterView, request: &ClonePermitRequest) -> Result<Node
             let is_second_choice = (node.role == Role::Primary) != prefers_primary;
             let differs = node.may_differ();
             let load = (node.lag_transactions, node.sessions);
-            found.push((failed, differs, is_second_choice, load, *id));
+            let is_last_resort = node.placement.is_drained || node.is_lagging_reporting_replica();
+            found.push((failed, differs, is_last_resort, is_second_choice, load, *id));
             continue;
         };
         obstacles.push((*id, obstacle));

@@ -15,7 +15,8 @@ use quorate_consensus::{RaftNodeStatus, RaftRequestError};
 use quorate_net::Endpoint;
 use quorate_role::RoleInput;
 use quorate_types::{
-    ClusterView, Command, GtidSet, Incarnation, Member, Members, NodeId, NodeView, Role, Standing,
+    ClusterView, Command, GtidSet, Incarnation, Member, Members, NodeId, NodeView, Placement,
+    Priority, Role, Standing,
 };
 use rules::{UnsafeMembershipChangeError, VoterHealth, VoterStates};
 use tokio::sync::{Mutex, MutexGuard};
@@ -23,7 +24,10 @@ use tokio::time::{Instant, timeout};
 
 use crate::core::context::NodeContext;
 use crate::core::leader::switchover::choose_target;
-use crate::core::leadership::{CommitError, LEADER_STEP_TIMEOUT, LeaderHandle, LeadershipError};
+use crate::core::leadership::{
+    CommitError, LEADER_STEP_TIMEOUT, LeaderHandle, LeadershipError, MemberVersionTooOldError,
+    require_apply_level,
+};
 use crate::core::peers::clients::fetch_report;
 use crate::tasks::BackgroundTasks;
 
@@ -134,6 +138,16 @@ pub(crate) enum MemberChangeError {
     ZeroNodeId,
     #[error("node {0} is already a voter")]
     AlreadyVoter(NodeId),
+    #[error(
+        "node {0} is a reporting replica; remove `placement.reporting` from its config file, and restart it first"
+    )]
+    Reporting(NodeId),
+    #[error("node {0} is a witness, which has no server")]
+    Witness(NodeId),
+    #[error("node {0} is the last voter with a server that is not drained; undrain another first")]
+    LastUndrained(NodeId),
+    #[error(transparent)]
+    TooOld(#[from] MemberVersionTooOldError),
     #[error("node {0} was added but has not joined yet; start it")]
     NotJoined(NodeId),
     #[error("node {node} is not ready to become a voter: {reason}")]
@@ -204,6 +218,7 @@ impl MembershipController {
             None if member.standing == Standing::Removed => member.standing = Standing::Learner,
             None => {}
         }
+        member.placement = joined_placement(&member, existing);
         if let Some(owner) = uuid_owner(&members, node, &member) {
             return Err(MemberJoinError::SharedUuid { node, owner });
         }
@@ -314,6 +329,7 @@ impl MembershipController {
             } else {
                 Standing::Learner
             },
+            placement: Placement::default(),
             ..existing.cloned().unwrap_or_default()
         };
         let after = with_member(&members, node, member);
@@ -339,6 +355,9 @@ impl MembershipController {
         if self.raft().voters.contains(&node) {
             return Err(MemberChangeError::AlreadyVoter(node));
         }
+        if member.placement.is_reporting {
+            return Err(MemberChangeError::Reporting(node));
+        }
         if member.incarnation == Incarnation::default() || !is_in_raft_config(&self.raft(), node) {
             return Err(MemberChangeError::NotJoined(node));
         }
@@ -354,6 +373,34 @@ impl MembershipController {
         self.commit(&leadership, &after).await?;
         self.make_voter(node, &after).await?;
         Ok(format!("node {node} is now a voter"))
+    }
+
+    /// Changes the given parts of a member's placement.
+    pub(crate) async fn place(
+        &self,
+        node: NodeId,
+        priority: Option<Priority>,
+        is_drained: Option<bool>,
+    ) -> Result<(), MemberChangeError> {
+        let _guard = self.lock_for_change().await?;
+        let (leadership, members) = self.current_members().await?;
+        let member = members
+            .get(&node)
+            .filter(|it| it.standing != Standing::Removed);
+        let mut member = member.ok_or(MemberChangeError::NotAMember(node))?.clone();
+        if member.witness {
+            return Err(MemberChangeError::Witness(node));
+        }
+        require_apply_level(&members, Placement::APPLY_LEVEL)?;
+        let placement = &mut member.placement;
+        placement.priority = priority.unwrap_or(placement.priority);
+        placement.is_drained = is_drained.unwrap_or(placement.is_drained);
+        let (after, raft) = (with_member(&members, node, member), self.raft());
+        let mut voters = raft.voters.iter().filter_map(|id| after.get(id));
+        if is_drained == Some(true) && voters.all(|it| it.witness || it.placement.is_drained) {
+            return Err(MemberChangeError::LastUndrained(node));
+        }
+        Ok(self.commit(&leadership, &after).await?)
     }
 
     /// Removes a member. The node stays listed as removed, so that it cannot rejoin without
@@ -582,6 +629,18 @@ fn with_member(members: &Members, node: NodeId, member: Member) -> Members {
     let mut members = members.clone();
     members.insert(node, member);
     members
+}
+
+/// Returns the placement of a node that asks to join as `member`. The operator's choices in the log win, and only a learner
+/// can be a reporting replica.
+fn joined_placement(member: &Member, existing: Option<&Member>) -> Placement {
+    let recorded = existing.filter(|it| {
+        it.incarnation != Incarnation::default() || it.placement != Placement::default()
+    });
+    Placement {
+        is_reporting: member.placement.is_reporting && member.standing == Standing::Learner,
+        ..recorded.unwrap_or(member).placement
+    }
 }
 
 fn is_in_raft_config(raft: &RaftNodeStatus, node: NodeId) -> bool {

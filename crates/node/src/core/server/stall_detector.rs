@@ -61,6 +61,11 @@ impl StallDetector {
         Some(state)
     }
 
+    /// Returns whether transactions are outstanding, and none has committed since the last check.
+    pub(crate) fn is_paused(&self) -> bool {
+        self.pause.is_some()
+    }
+
     /// Forgets the current pause, because the server is not replicating.
     pub(crate) fn reset(&mut self) {
         self.pause = None;

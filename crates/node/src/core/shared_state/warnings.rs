@@ -27,6 +27,8 @@ pub(crate) enum WarningKind {
     SettingNotApplied,
     DirectSessions,
     NoDiskReserve,
+    PrimaryNotPreferred,
+    ReportBlocksReplication,
 }
 
 impl WarningKind {
@@ -52,6 +54,8 @@ impl WarningKind {
             Self::SettingNotApplied => "setting_not_applied",
             Self::DirectSessions => "direct_sessions",
             Self::NoDiskReserve => "no_disk_reserve",
+            Self::PrimaryNotPreferred => "primary_not_preferred",
+            Self::ReportBlocksReplication => "report_blocks_replication",
         }
     }
 }

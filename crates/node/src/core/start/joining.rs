@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate_consensus::RaftNodeStatus;
 use quorate_consensus::apply::APPLY_LEVEL;
 use quorate_net::Endpoint;
-use quorate_types::{Member, NodeId, Standing, error_chain};
+use quorate_types::{Member, NodeId, Placement, Standing, error_chain};
 use quorate_wire::v1::JoinRequest;
 use tokio::time::{Instant, timeout};
 
@@ -174,6 +174,13 @@ impl ClusterJoinTask {
             apply_level: APPLY_LEVEL,
             standing,
             witness: config.witness,
+            placement: Placement {
+                priority: known.map_or(config.placement.initial_priority, |it| {
+                    it.placement.priority
+                }),
+                is_drained: known.is_some_and(|known| known.placement.is_drained),
+                is_reporting: config.placement.reporting && standing == Standing::Learner,
+            },
         }
     }
 

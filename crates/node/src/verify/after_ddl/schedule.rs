@@ -209,7 +209,11 @@ fn comparable_replicas(
     view: &ClusterView,
 ) -> Vec<NodeId> {
     let is_being_replaced = |role| matches!(role, Role::Cloning | Role::Repairing);
-    if view.nodes.values().any(|node| is_being_replaced(node.role)) {
+    if view
+        .nodes
+        .values()
+        .any(|node| is_being_replaced(node.role) && !node.placement.is_reporting)
+    {
         return Vec::new();
     }
     let available = unmarked_replicas(view).into_iter();
@@ -226,8 +230,7 @@ fn unmarked_replicas(view: &ClusterView) -> BTreeSet<NodeId> {
 /// Returns the replicas that are healthy and not lagging.
 pub(super) fn available_replicas(view: &ClusterView) -> BTreeSet<NodeId> {
     let nodes = view.nodes.iter();
-    let nodes =
-        nodes.filter(|(_, node)| node.role == Role::Replica && node.healthy && !node.is_stale);
+    let nodes = nodes.filter(|(_, node)| node.is_comparable_replica());
     nodes.map(|(id, _)| *id).collect()
 }
 

@@ -25,6 +25,9 @@ pub(super) fn render(
         .parse()
         .context("failed to parse the config file of an existing node")?;
     file["node"] = value(i64::try_from(machine.id)?);
+    if let Some(placement) = file.get_mut("placement").and_then(Item::as_table_like_mut) {
+        placement.remove("initial_priority");
+    }
     if machine.witness && !template.config.witness {
         file.remove("mysqld");
         file["witness"] = value(true);

@@ -45,7 +45,12 @@ pub(super) async fn fetch(
     }
     let template = NodeConfigDirectory {
         dir: cluster.template_for(&addition.machine).dir.clone(),
-        text: generalize(&reply.config, addition.machine.id, addition.votes)?,
+        text: generalize(
+            &reply.config,
+            addition.machine.id,
+            addition.votes,
+            addition.is_reporting,
+        )?,
         config,
     };
     Ok((
@@ -55,7 +60,7 @@ pub(super) async fn fetch(
 }
 
 /// Replaces the keys that describe how the template node was set up with those of the added node `id`.
-fn generalize(text: &str, id: u64, votes: bool) -> anyhow::Result<String> {
+fn generalize(text: &str, id: u64, votes: bool, is_reporting: bool) -> anyhow::Result<String> {
     let mut file: DocumentMut = text.parse()?;
     for key in ["peers", "auto_bootstrap", "learner"] {
         file.remove(key);
@@ -63,6 +68,9 @@ fn generalize(text: &str, id: u64, votes: bool) -> anyhow::Result<String> {
     file["join_only"] = value(true);
     if !votes {
         file["learner"] = value(true);
+    }
+    if is_reporting {
+        file.entry("placement").or_insert_with(toml_edit::table)["reporting"] = value(true);
     }
     file["secrets"] = value("secrets.toml");
     file["tls"]["ca"] = value("ca.pem");
@@ -93,7 +101,7 @@ mod tests {
             tls = { ca = "ca.pem", cert = "node-4.pem", key = "node-4-key.pem" }
         };
         assert_eq!(
-            super::generalize(text, 4, true).unwrap().parse(),
+            super::generalize(text, 4, true, false).unwrap().parse(),
             Ok(expected)
         );
     }

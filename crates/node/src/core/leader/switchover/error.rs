@@ -29,6 +29,8 @@ pub(crate) enum SwitchoverError {
     Witness(NodeId),
     #[error("node {0} is a learner; make it a voter with `quorate members promote`")]
     Learner(NodeId),
+    #[error("node {0} is drained; bring it back with `quorate members undrain --id {0}`")]
+    Drained(NodeId),
     #[error(
         "node {to} runs MySQL {version}, but node {older} runs an older release series that may be \
          unable to apply its transactions; upgrade or stop node {older} first"
@@ -86,6 +88,7 @@ impl SwitchoverError {
             | Self::AlreadyPrimary(_)
             | Self::Witness(_)
             | Self::Learner(_)
+            | Self::Drained(_)
             | Self::NewerSeries { .. }
             | Self::Differs { .. }
             | Self::NoCandidate

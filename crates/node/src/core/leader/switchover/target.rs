@@ -3,49 +3,44 @@
 use std::time::Duration;
 
 use quorate_types::{
-    ClusterView, Members, NodeId, NodeView, ReleaseSeries, Role, Standing, TakeoverObstacle,
-    TakeoverPurpose,
+    ClusterView, Members, NodeId, Role, Standing, TakeoverObstacle, TakeoverPurpose,
 };
 
 use super::error::SwitchoverError;
 
 /// Returns the requested switchover target if it is suitable. If none was requested, returns the
-/// healthy replica with the least lag.
+/// replica with the best rank.
 pub(crate) fn choose_target(
     view: &ClusterView,
     members: &Members,
     requested_target: Option<NodeId>,
 ) -> Result<NodeId, SwitchoverError> {
     if let Some(to) = requested_target {
-        return check_target(view, members, to).map(|_| to);
+        return check_target(view, members, to).map(|()| to);
     }
-    let mut candidates = Vec::new();
-    let mut obstacles = Vec::new();
-    for id in view.nodes.keys() {
-        match check_target(view, members, *id) {
-            Ok(node) => candidates.push((
-                node.takeover_rank(node.lag_transactions, ReleaseSeries::default()),
-                *id,
-            )),
-            Err(obstacle) => obstacles.push(obstacle),
-        }
+    let check = |id| check_target(view, members, id);
+    if let Some(best) = view.best_successor(TakeoverPurpose::Switchover, |id, _| check(id).is_ok())
+    {
+        return Ok(best);
     }
-    if let Some((_, nearest)) = candidates.into_iter().min() {
-        return Ok(nearest);
-    }
+    let mut obstacles: Vec<_> = view
+        .nodes
+        .keys()
+        .filter_map(|id| check(*id).err())
+        .collect();
     obstacles.retain(|obstacle| {
-        obstacle.wait_max() > Duration::ZERO || matches!(obstacle, SwitchoverError::Differs { .. })
+        obstacle.wait_max() > Duration::ZERO
+            || matches!(
+                obstacle,
+                SwitchoverError::Differs { .. } | SwitchoverError::Drained(_)
+            )
     });
     let most_promising = obstacles.into_iter().max_by_key(SwitchoverError::wait_max);
     Err(most_promising.unwrap_or(SwitchoverError::NoCandidate))
 }
 
-/// Returns the node if it can take over. Reasons that waiting cannot remove come first.
-fn check_target<'v>(
-    view: &'v ClusterView,
-    members: &Members,
-    to: NodeId,
-) -> Result<&'v NodeView, SwitchoverError> {
+/// Checks that the node can take over. Reasons that waiting cannot remove come first.
+fn check_target(view: &ClusterView, members: &Members, to: NodeId) -> Result<(), SwitchoverError> {
     let member = members.get(&to);
     let standing = member.map(|member| member.standing);
     let node = view.nodes.get(&to);
@@ -60,13 +55,16 @@ fn check_target<'v>(
     if node.learner && standing == Some(Standing::Learner) {
         return Err(SwitchoverError::Learner(to));
     }
+    if node.placement.is_drained {
+        return Err(SwitchoverError::Drained(to));
+    }
     if let Some(older) = view.voter_older_than(node) {
         let version = node.server_version.clone();
         return Err(SwitchoverError::NewerSeries { to, version, older });
     }
     let (role, message) = (node.role, node.message.clone());
     let Some(obstacle) = view.takeover_obstacle(node, TakeoverPurpose::Switchover) else {
-        return Ok(node);
+        return Ok(());
     };
     Err(match (role, obstacle) {
         (Role::Down, _) => SwitchoverError::Down { to, message },
@@ -82,7 +80,7 @@ fn check_target<'v>(
 
 #[cfg(test)]
 mod tests {
-    use quorate_types::Member;
+    use quorate_types::{Member, NodeView};
 
     use super::*;
     use crate::testing::{cluster, node};

@@ -43,8 +43,7 @@ impl OfflineModeTracker {
             && matches!(context.phase(), MysqldLifecycleState::Primary { .. })
             && let Some(to) = context
                 .cluster_view()
-                .best_successor(TakeoverPurpose::Handover, |node| node.lag_transactions)
-                .map(|(id, _)| *id)
+                .best_successor(TakeoverPurpose::Handover, |_, _| true)
         {
             self.switchover_requested_at = Some(Instant::now());
             tracing::info!(%to, "switching over because the primary has offline_mode=ON");

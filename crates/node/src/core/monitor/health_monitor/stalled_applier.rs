@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_mysqld::{AdminSession, Host, ReplicationStatus, XaDeadlock};
+use quorate_mysqld::{AdminSession, ApplierState, Host, ReplicationStatus, XaDeadlock};
 use quorate_net::Net;
 use quorate_role::{MysqldHealthEvent, RoleInput};
 use quorate_types::error_chain;
@@ -13,6 +13,7 @@ use super::{HealthCheckFailure, HealthMonitor, await_response};
 use crate::core::server::SERVER_RESPONSE_TIMEOUT;
 use crate::core::server::applier::kill_blockers;
 use crate::core::server::stall_detector::{ApplierStallRecoveryStep, lock_wait_max};
+use crate::core::shared_state::warnings::WarningKind;
 
 /// `STOP REPLICA` waits for the applier threads, so it may hang just as they do.
 const RESTART_REPLICATION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -32,6 +33,9 @@ impl<N: Net, H: Host> HealthMonitor<N, H> {
         session: &mut AdminSession,
         status: &ReplicationStatus,
     ) -> Result<(), HealthCheckFailure> {
+        if !self.stall_detector.is_paused() {
+            self.set_blocking_report(None);
+        }
         if !self.is_replica() && !self.is_promoting() {
             self.stall_detector.reset();
             return Ok(());
@@ -49,8 +53,20 @@ impl<N: Net, H: Host> HealthMonitor<N, H> {
         if let Some(deadlock) = await_response(session.find_xa_deadlock(&activity)).await? {
             return self.resolve_xa_deadlock(session, deadlock).await;
         }
-        let max_lag = self.context.config.read_only.max_lag;
-        let lock_wait_max = lock_wait_max(&self.context.cluster_view(), max_lag);
+        let mut lock_wait_max = lock_wait_max(
+            &self.context.cluster_view(),
+            self.context.config.read_only.max_lag,
+        );
+        if self.context.placement().is_reporting {
+            lock_wait_max = Duration::MAX;
+            let blocker = match activity.state {
+                ApplierState::Blocked(_) => {
+                    await_response(session.describe_applier_blocker()).await?
+                }
+                _ => None,
+            };
+            self.set_blocking_report(blocker);
+        }
         let was_stalled = self.stall_detector.stall().is_some();
         let repair = self.stall_detector.on_sample(&activity, lock_wait_max);
         if let Some(state) = self.stall_detector.stall().filter(|_| !was_stalled) {
@@ -71,6 +87,14 @@ impl<N: Net, H: Host> HealthMonitor<N, H> {
             Some(ApplierStallRecoveryStep::RestartServer) => self.restart_server().await,
         }
         Ok(())
+    }
+
+    fn set_blocking_report(&self, blocker: Option<String>) {
+        let text = blocker.map(|blocker| format!("replication waits for {blocker}"));
+        self.context
+            .shared
+            .warnings
+            .set(WarningKind::ReportBlocksReplication, text);
     }
 
     /// Tries a restart first: it releases the shared and gap locks of prepared transactions, and costs less than a clone.

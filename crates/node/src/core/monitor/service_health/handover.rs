@@ -2,19 +2,19 @@
 //!
 //! It does so only for a node that does not have the same problem, so a common cause moves nothing.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_role::{MysqldHealthEvent, RoleInput};
-use quorate_types::{ClusterView, LeaderId, Members, NodeId, NodeView, Role, TakeoverPurpose};
+use quorate_types::{
+    ClusterView, LeaderId, Members, NodeId, NodeView, Role, ServiceHealth, TakeoverPurpose,
+};
 use tokio::time::Instant;
 
 use super::stall::{CommitObstacle, SAMPLE_INTERVAL};
 
-/// A primary is slow if its syncs typically take this long, and [`SLOW_FACTOR`] times as long as a successor's.
-const SLOW_SYNC: Duration = Duration::from_millis(80);
-const SLOW_FACTOR: u32 = 10;
 /// How long a primary must be slow before it switches over.
 const SLOW_PERIOD: Duration = Duration::from_secs(15);
 
@@ -69,20 +69,30 @@ impl LeaderSituation<'_> {
                 (
                     node.role == Role::Down,
                     node.takeover_rank(0, Default::default()),
+                    Reverse(node.placement.priority),
                 )
             })
             .filter(|_| able.len() > self.voters / 2)
             .map(|(id, _)| **id)
     }
 
-    /// Returns the successor with the fastest disk, if this primary's disk is much slower.
+    /// Returns whether this primary's disk is much slower than one whose syncs take `other_us`.
+    fn is_slower_than(&self, other_us: u64) -> bool {
+        let own = ServiceHealth {
+            disk_sync_us: u64::try_from(self.sync.as_micros()).unwrap_or(u64::MAX),
+            ..ServiceHealth::default()
+        };
+        own.syncs_much_slower_than(other_us)
+    }
+
+    /// Returns the best successor among those whose disk is much faster.
     fn faster_successor(&self) -> Option<NodeId> {
-        let targets = self.view.successors(TakeoverPurpose::Handover);
-        let syncs =
-            targets.map(|(id, node)| (Duration::from_micros(node.service.disk_sync_us), *id));
-        // A node reports no duration before its first sync.
-        let (sync, id) = syncs.filter(|(sync, _)| !sync.is_zero()).min()?;
-        (self.sync >= SLOW_SYNC.max(sync.saturating_mul(SLOW_FACTOR))).then_some(id)
+        self.view
+            .best_successor(TakeoverPurpose::Handover, |_, node| {
+                // A node reports no duration before its first sync.
+                let sync_us = node.service.disk_sync_us;
+                sync_us > 0 && self.is_slower_than(sync_us) && !node.placement.is_drained
+            })
     }
 }
 
@@ -184,7 +194,7 @@ impl HandoverPolicy {
         slow_since: Option<Instant>,
         now: Instant,
     ) -> Option<RoleInput> {
-        if !situation.is_primary || situation.sync < SLOW_SYNC {
+        if !situation.is_primary || !situation.is_slower_than(0) {
             return None;
         }
         if situation.is_under_bulk_load {
@@ -207,7 +217,7 @@ impl HandoverPolicy {
 
 #[cfg(test)]
 mod tests {
-    use quorate_types::{Member, ServiceHealth, Term};
+    use quorate_types::{Member, Term};
 
     use super::*;
 
