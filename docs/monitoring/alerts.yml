@@ -81,14 +81,22 @@ groups:
           summary: "A disk of {{ $labels.instance }} needs {{ $value | humanizeDuration }} for a sync"
           manual: docs/troubleshooting/alerts.md#quoratediskslow
 
-      # The excluded kinds have alerts of their own.
+      # The excluded kinds have alerts of their own, except that reports may block a reporting replica.
       - alert: QuorateNodeWarning
-        expr: quorate_warning{kind!~"configuration_differs|disk_low"} > 0
+        expr: quorate_warning{kind!~"configuration_differs|disk_low|primary_not_preferred|report_blocks_replication"} > 0
         for: 2m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} reports the warning {{ $labels.kind }}"
           manual: docs/troubleshooting/alerts.md#quoratenodewarning
+
+      - alert: QuoratePrimaryNotPreferred
+        expr: quorate_warning{kind="primary_not_preferred"} > 0
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "The primary is on {{ $labels.instance }}, although another node is preferred"
+          manual: docs/troubleshooting/alerts.md#quorateprimarynotpreferred
 
       - alert: QuorateDataDiskLow
         expr: quorate_data_disk_free_ratio < 0.15

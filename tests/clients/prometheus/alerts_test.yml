@@ -128,6 +128,19 @@ tests:
         exp_samples:
           - { labels: '{alertname="QuorateConfigurationDiffers"}', value: 1 }
 
+  - name: a primary that does not return to a preferred node, and a long report
+    interval: 4m
+    input_series:
+      - { series: 'quorate_takes_writes{job="quorate", instance="db3"}', values: "1x30" }
+      - { series: 'quorate_warning{job="quorate", instance="db3", kind="primary_not_preferred"}', values: "1x30" }
+      - { series: 'quorate_warning{job="quorate", instance="db4", kind="report_blocks_replication"}', values: "1x30" }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertstate="firing"}', eval_time: 25m, exp_samples: [] }
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 35m
+        exp_samples:
+          - { labels: '{alertname="QuoratePrimaryNotPreferred"}', value: 1 }
+
   - name: no node is scraped
     interval: 30s
     input_series: []
