@@ -65,6 +65,31 @@ struct RawConfig {
     log: LogConfig,
 }
 
+impl RawConfig {
+    /// Applies what `placement.reporting` implies.
+    fn configure_reporting(&mut self) {
+        const RETRIES: &str = "replica_transaction_retries";
+        if let Some(mysqld) = self.mysqld.as_mut().filter(|_| self.placement.reporting) {
+            self.learner = true;
+            // The applier would otherwise stop after ten timeouts of its wait for a report's row lock.
+            mysqld.extra.insert(0, format!("--{RETRIES}={}", u32::MAX));
+            mysqld.may_differ.push(RETRIES.to_owned());
+        }
+    }
+}
+
+fn resolve_paths(mysqld: &mut MysqldConfig, base_dir: &Path) {
+    for path in [&mut mysqld.binary, &mut mysqld.keyring]
+        .into_iter()
+        .flatten()
+    {
+        *path = base_dir.join(&*path);
+    }
+    for command in [&mut mysqld.start, &mut mysqld.stop, &mut mysqld.kill] {
+        make_absolute(command, base_dir);
+    }
+}
+
 /// Validator that collects the problems in a config file and looks up the position of each
 /// offending key.
 struct ConfigValidator<'a> {
@@ -197,7 +222,7 @@ impl ConfigValidator<'_> {
     }
 
     fn build_config(&mut self, mut raw: RawConfig, base_dir: &Path) -> Option<Config> {
-        raw.learner |= raw.placement.reporting;
+        raw.configure_reporting();
         self.check_node_id(&raw);
         let listen = self.parse_listen(&raw.listen);
         let mut peers = self.parse_peers(&raw.peers);
@@ -229,11 +254,7 @@ impl ConfigValidator<'_> {
                 ),
             );
         }
-        mysqld.binary = mysqld.binary.map(|executable| base_dir.join(executable));
-        mysqld.keyring = mysqld.keyring.map(|keyring| base_dir.join(keyring));
-        for command in [&mut mysqld.start, &mut mysqld.stop, &mut mysqld.kill] {
-            make_absolute(command, base_dir);
-        }
+        resolve_paths(&mut mysqld, base_dir);
         let listen = listen?;
         Some(Config {
             source: None,

@@ -5,12 +5,13 @@ mod policy;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_types::{Epoch, NodeId};
-use tokio::time::{Instant, sleep};
+use quorate_role::MysqldLifecycleState;
+use quorate_types::NodeId;
+use tokio::time::Instant;
 
 use self::policy::{PlacementDecision, PlacementPolicy, PrimarySituation};
 use crate::core::context::NodeContext;
-use crate::core::leader::switchover::{RETRY_INTERVAL, RetryBudget, Switchover, SwitchoverError};
+use crate::core::leader::switchover::{RetryBudget, Switchover, SwitchoverError};
 use crate::core::shared_state::warnings::WarningKind;
 use crate::feature_state::FeatureState;
 
@@ -36,16 +37,17 @@ pub(crate) async fn keep_primary_placed(context: Arc<NodeContext>) {
                 .any(|node| !node.bound_sessions.is_empty())
                 || proxy_reports.any(|report| !report.pinned_sessions.is_empty()),
         };
-        let warning = match (policy.decide(&situation, Instant::now()), epoch) {
-            (PlacementDecision::Wait(delay), _) => Some(delay.to_string()),
-            (PlacementDecision::Move(to), Some(epoch)) => {
-                if let Err(error) = switch_over(&context, epoch, to).await {
-                    tracing::info!(%to, %error, "failed to move the primary to a preferred node, will retry");
-                    policy.on_failed_move(to, error.to_string(), Instant::now());
-                }
+        // An operator's switchover goes first.
+        let is_free = matches!(context.phase(), MysqldLifecycleState::Primary { .. })
+            && !context.shared.pending_checks.borrow().is_switchover_waiting;
+        let warning = match policy.decide(&situation, Instant::now()) {
+            PlacementDecision::Stay => None,
+            PlacementDecision::Wait(delay) => Some(delay),
+            PlacementDecision::Move(to) if is_free => {
+                switch_over(&context, &mut policy, to).await;
                 continue;
             }
-            _ => None,
+            PlacementDecision::Move(_) => continue,
         };
         let warning =
             warning.map(|delay| format!("the primary is not on a preferred node: {delay}"));
@@ -56,27 +58,24 @@ pub(crate) async fn keep_primary_placed(context: Arc<NodeContext>) {
     }
 }
 
-async fn switch_over(
-    context: &NodeContext,
-    epoch: Epoch,
-    to: NodeId,
-) -> Result<(), SwitchoverError> {
+/// Makes one attempt, so that the policy decides again before the next.
+async fn switch_over(context: &NodeContext, policy: &mut PlacementPolicy, to: NodeId) {
     let cause = match context.placement().is_drained {
         true => "automatic, because the primary's node is drained",
         false => "automatic, because that node has a higher priority",
     };
     let mut switchover = Switchover::new(context, Some(to), cause.to_owned());
-    let mut budget = RetryBudget::new(Instant::now());
-    while context.led_epoch() == Some(epoch) {
-        match switchover.attempt(&budget).await {
-            // Only this obstacle needs the attempts, which make the consistency check hurry.
-            Err(error @ SwitchoverError::NotCompared(_))
-                if budget.allows_retry(&error, Instant::now()) =>
-            {
-                sleep(RETRY_INTERVAL).await;
-            }
-            result => return result.map(drop),
-        }
+    let Err(error) = switchover.attempt(&RetryBudget::new(Instant::now())).await else {
+        return;
+    };
+    if matches!(
+        error,
+        SwitchoverError::Abandoned(_)
+            | SwitchoverError::OtherPrimary { .. }
+            | SwitchoverError::TimedOut(_)
+    ) {
+        tracing::info!(%to, %error, "failed to move the primary to a preferred node, will retry");
+        policy.on_setback(to, Instant::now());
     }
-    Ok(())
+    policy.on_failed_move(to, error.to_string(), Instant::now());
 }

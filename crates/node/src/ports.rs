@@ -282,20 +282,11 @@ pub(crate) fn start_proxy<N: Net>(
     if let Some(split) = ports.split {
         tasks.spawn_on(&context.runtimes.sessions, proxy.clone().run_split(split));
     }
-    let read_only = match config.placement.reporting {
-        true => {
-            tasks.spawn_on(
-                &context.runtimes.sessions,
-                proxy.clone().run_reporting(ports.read_only),
-            );
-            None
-        }
-        false => Some(ports.read_only),
-    };
-    tasks.spawn_on(
-        &context.runtimes.sessions,
-        proxy.run(ports.read_write, read_only),
-    );
+    let (mut read_only, runtime) = (Some(ports.read_only), &context.runtimes.sessions);
+    if let Some(listener) = read_only.take_if(|_| config.placement.reporting) {
+        tasks.spawn_on(runtime, proxy.clone().run_reporting(listener));
+    }
+    tasks.spawn_on(runtime, proxy.run(ports.read_write, read_only));
     if context.frontend.keeps_sessions {
         tasks.spawn(password_cache::sync_passwords(
             context.clone(),

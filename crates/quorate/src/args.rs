@@ -89,7 +89,7 @@ pub(crate) enum Command {
     /// their feeds.
     #[command(subcommand)]
     Follow(FollowCommand),
-    /// List, add, promote and remove cluster members.
+    /// List, add, promote, drain and remove cluster members, and set their priorities.
     #[command(subcommand)]
     Members(MembersCommand),
     Check(CheckArgs),

@@ -59,7 +59,7 @@ pub(crate) struct InitArgs {
     /// machine, and lets a cluster with two servers keep a majority.
     #[arg(long, value_name = "HOST")]
     witness: Option<String>,
-    /// The priority with which a host becomes the primary, from 0 (only if no other can) to 100. Can be repeated [default: 50].
+    /// The priority with which a host becomes the primary, from 0 (only if no other can take over promptly) to 100. Can be repeated [default: 50].
     #[arg(long, value_name = "HOST=NUMBER", value_delimiter = ',', conflicts_with_all = ["add", "add_witness"])]
     priority: Vec<String>,
     /// Allow a Prometheus server on another machine to scrape the nodes, and write its

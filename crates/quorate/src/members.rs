@@ -105,7 +105,7 @@ pub(crate) struct RemoveArgs {
 pub(crate) struct SetArgs {
     #[command(flatten)]
     member: MemberArgs,
-    /// From 0 (only if no other server can take over) to 100. Nodes start with 50.
+    /// From 0 (only if no other server can take over promptly) to 100. Nodes start with 50.
     #[arg(long, value_name = "NUMBER", allow_negative_numbers = true)]
     priority: Priority,
 }

@@ -1,4 +1,4 @@
-//! `quorate restart`: restarts the nodes one at a time, with the primary last.
+//! `quorate restart`: restarts the nodes one at a time, with the primary after the other voters.
 //!
 //! Each node finishes its restart by itself, so the command keeps no state and can be interrupted at any point.
 
@@ -23,7 +23,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 const DOWN_TIME_MAX: Duration = Duration::from_secs(30);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Restart all nodes one at a time, with the primary last.
+/// Restart all nodes one at a time, with the primary after the other voters.
 ///
 /// First checks the config file of every node, and restarts none if one has an error. Each node and its mysqld restart
 /// only while all nodes are healthy, and the command stops at the first node that does not return. It can be interrupted
@@ -85,9 +85,16 @@ pub(crate) async fn run(args: &RestartArgs) -> anyhow::Result<()> {
         .await
         .context("no node was restarted")?;
     let (mut restarted, first_epoch) = (Vec::new(), status.epoch.clone());
+    let reporting = Vec::from_iter(
+        status
+            .nodes
+            .iter()
+            .filter(|it| it.reporting)
+            .map(|it| it.id),
+    );
     while let Some((&node, &start)) = remaining
         .iter()
-        .min_by_key(|(id, _)| Some(**id) == status.primary)
+        .min_by_key(|(id, _)| (reporting.contains(id), Some(**id) == status.primary))
     {
         let handover = if status.primary == Some(node) {
             ", the primary"

@@ -46,13 +46,38 @@ fn restart(cluster: &mut Cluster, nodes: &[NodeId]) -> Result<(), Violation> {
 pub(super) fn remote_node_is_avoided(cluster: &mut Cluster) -> Result<(), Violation> {
     cluster.set_round_trips(|_, other| if other == REMOTE { ms(20) } else { ms(1) });
     set_priorities(cluster, &[50, 50, 0])?;
-    for _ in 0..6 {
+    for _ in 0..2 {
         let old = wait_for_primary(cluster)?;
-        let (new, pause) = fail_over(cluster, &[old])?;
-        ensure(
-            new != REMOTE && pause < seconds(1),
-            format!("node {new} took over after {pause:?}"),
+        let survivor = cluster.others(old)[0];
+        // Only the remote node gets the last entries, so it wins the election.
+        cluster.cut_one_way(old, survivor);
+        cluster.run_for(ms(80))?;
+        cluster.power_off(old);
+        cluster.heal_link(old, survivor);
+        let last_entry = cluster
+            .probe(REMOTE)
+            .and_then(|probe| probe.raft().last_log);
+        let leads = |it: &Cluster, node| it.probe(node).is_some_and(|probe| probe.raft().is_leader);
+        let can_commit = |it: &Cluster| {
+            let raft = it.probe(REMOTE).map(|probe| probe.raft());
+            raft.is_some_and(|raft| {
+                raft.is_leader
+                    && raft
+                        .matched
+                        .get(&survivor)
+                        .copied()
+                        .flatten()
+                        .is_some_and(|index| Some(index) >= last_entry)
+            })
+        };
+        cluster.run_until(
+            "the survivor has the remote leader's log",
+            seconds(3),
+            can_commit,
         )?;
+        cluster.run_until("the survivor leads", ms(100), |it| leads(it, survivor))?;
+        let new = wait_for_new_primary(cluster, old, seconds(1))?;
+        ensure(new == survivor, format!("node {new} took over"))?;
         restart(cluster, &[old])?;
         // A node that has just passed leadership on would keep it the next time.
         cluster.run_for(seconds(6))?;
@@ -108,7 +133,6 @@ pub(super) fn drained_node_is_the_last_resort(cluster: &mut Cluster) -> Result<(
         "the drained node won a failover".to_owned(),
     )?;
     restart(cluster, &[second])?;
-    cluster.hold_applier(second, true);
     cluster.pause_server(second, true);
     cluster.run_for(seconds(2))?;
     let (last, _) = fail_over(cluster, &[third])?;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_tests::{Cluster, ClusterOptions, SqlClient, eventually};
+use quorate_tests::{Cluster, ClusterOptions, SqlClient, assert_servers_equal, eventually};
 use quorate_types::NodeId;
 
 use crate::BINARY;
@@ -26,7 +26,7 @@ async fn drains_and_priorities_move_sessions_and_the_primary() {
     let [replica, other] = cluster.others(first)[..] else {
         panic!("expected two replicas")
     };
-    cluster.cache_app_password().await;
+    assert_servers_equal(&cluster.sockets(), TIMEOUT).await;
     let change = async |node: NodeId, command| cluster.change_member(node, command).await;
     let replica_uuid = server_of(&mut cluster.node(replica).root().await).await;
     let other_uuid = server_of(&mut cluster.node(other).root().await).await;

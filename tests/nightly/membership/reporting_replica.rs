@@ -42,7 +42,6 @@ async fn start() -> Cluster {
     cluster.learners.insert(REPORTING);
     cluster.start_all().await;
     cluster.create_app_account().await;
-    cluster.cache_app_password().await;
     cluster
 }
 
@@ -131,7 +130,7 @@ async fn check_nothing_waits(cluster: &Cluster, primary: NodeId) {
         .await
         .expect("change another table");
     cluster.switch_over(NodeId(3 - primary.0)).await;
-    let wait = ["status", "--wait-healthy", "30s"];
+    let wait = ["status", "--wait", "30s"];
     cluster
         .run_command(primary, &wait)
         .await

@@ -26,6 +26,9 @@ pub async fn switch_over(at: &NodeAddressArgs, to: Option<u64>) -> anyhow::Resul
     // Every node forwards the request to the leader, so retrying on another node would not change a
     // refusal.
     ensure!(reply.accepted, "refused: {}", reply.reason);
+    if !reply.reason.is_empty() {
+        eprintln!("warning: {}", reply.reason);
+    }
     Ok(reply)
 }
 

@@ -125,12 +125,18 @@ impl ClusterConfigDirectory {
     }
 
     /// Returns the node whose config file is the template for a new node: the one of the same kind
-    /// (witness or server) with the highest ID, or else the last server.
+    /// (witness or server) with the highest ID, or else the last server. Learners come last.
     pub fn template_for(&self, machine: &NodeIdHostAndRole) -> &NodeConfigDirectory {
-        let same = |node: &&NodeConfigDirectory| node.config.witness == machine.witness;
+        let same = |node: &&NodeConfigDirectory| {
+            node.config.witness == machine.witness && !node.config.learner
+        };
         let server = |node: &&NodeConfigDirectory| !node.config.witness;
-        let mut nodes = self.nodes.values().rev();
-        let template = nodes.clone().find(same).or_else(|| nodes.find(server));
+        let nodes = self.nodes.values().rev();
+        let servers = nodes.clone().filter(server);
+        let template = nodes
+            .clone()
+            .find(same)
+            .or_else(|| servers.min_by_key(|node| node.config.learner));
         template.expect("reading the directory ensures that at least one node is not a witness")
     }
 

@@ -153,6 +153,7 @@ impl HealthProbeEvaluator {
             Role::Primary => self.is_primary(),
             // A new voter counts only once the membership change is complete.
             _ if context.raft_view().joint => false,
+            _ if own.placement.is_reporting => !own.may_differ(),
             // After a start, the lag in time counts from zero however much is missing.
             _ if own.lag_transactions > context.config.read_only.max_lag_transactions => false,
             _ => !own.may_differ() && self.lag().is_some_and(|lag| lag <= READY_LAG_MAX),

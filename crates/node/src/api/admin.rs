@@ -222,13 +222,15 @@ impl Admin for AdminService {
                 result => break result.map_err(|error| error.to_string()),
             }
         };
-        if switched.is_ok() && target.is_some() {
-            self.hold_primary().await;
-        }
+        let is_hold_lost =
+            switched.is_ok() && target.is_some() && !Box::pin(self.hold_primary()).await;
+        let warning = is_hold_lost.then(|| {
+            "the new primary did not confirm that it stays, and may move to a node with a higher priority".to_owned()
+        });
         let (primary, epoch) = switched.as_ref().ok().copied().unzip();
         Ok(Response::new(SwitchoverReply {
             accepted: switched.is_ok(),
-            reason: switched.err().unwrap_or_default(),
+            reason: switched.err().or(warning).unwrap_or_default(),
             primary: primary.map(|primary| primary.0),
             epoch: epoch.flatten().map(Into::into),
             leader: self.leader_hint(),

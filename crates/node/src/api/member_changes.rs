@@ -3,22 +3,27 @@
 
 use std::time::Duration;
 
-use quorate_types::{NodeId, Priority, error_chain};
+use quorate_types::{NodeId, Placement, Priority, error_chain};
 use quorate_wire::v1::change_member_request::Change;
-use quorate_wire::v1::{ChangeMemberReply, ChangeMemberRequest};
-use tokio::time::timeout;
+use quorate_wire::v1::{ChangeMemberReply, ChangeMemberRequest, OrderedBy};
+use tokio::time::{sleep, timeout};
 use tonic::Status;
 
 use crate::api::admin::AdminService;
 use crate::api::audit::describe_requester;
 use crate::core::leader::membership::MemberChangeError;
-use crate::core::leader::switchover::{SwitchoverError, choose_target, switch_over_for_removal};
-use crate::core::leadership::LeaderLookupError;
+use crate::core::leader::switchover::{
+    RETRY_INTERVAL, SwitchoverError, choose_target, switch_over_for_removal,
+};
+use crate::core::leadership::{LeaderLookupError, require_apply_level};
 use crate::feature_state::FeatureState;
 use crate::rpc::{forwarding_error, invalid};
 
 /// How long to wait for the new Raft leader to become known after a switchover.
 const NEW_LEADER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Short, because a later request could reach the next primary.
+const HOLD_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The reason why an admin request to change the membership was not carried out.
 #[derive(Debug, thiserror::Error)]
@@ -89,20 +94,7 @@ impl AdminService {
                 let (description, result) = describe_placement(node, priority, place.is_drained);
                 (node, description, placed.map(|()| result))
             }
-            Change::HoldsPrimary(holds) => {
-                let node = self.context.node();
-                let epoch = self.context.led_epoch().filter(|_| holds);
-                FeatureState::of(&self.context)
-                    .held_epoch
-                    .send_replace(epoch);
-                if holds {
-                    // The history has the switchover that this belongs to.
-                    let text = format!("the primary is held on node {node}");
-                    return Ok(self.member_change_reply(Ok(text)));
-                }
-                let text = "priorities decide again where the primary runs".to_owned();
-                (node, format!("lift the hold on node {node}"), Ok(text))
-            }
+            Change::HoldsPrimary(holds) => return Ok(self.set_hold(holds, request.by.as_ref())),
         };
         if matches!(result, Err(MemberChangeError::IsLeader(_))) {
             return self.switch_over_and_forward(request).await;
@@ -115,16 +107,47 @@ impl AdminService {
         Ok(self.member_change_reply(result.map_err(Into::into)))
     }
 
-    /// Keeps the primary on the node that an operator has just switched over to.
-    pub(crate) async fn hold_primary(&self) {
+    fn set_hold(&self, holds: bool, by: Option<&OrderedBy>) -> ChangeMemberReply {
+        let (node, epoch) = (
+            self.context.node(),
+            self.context.led_epoch().filter(|_| holds),
+        );
+        FeatureState::of(&self.context)
+            .held_epoch
+            .send_replace(epoch);
+        if holds {
+            // The history has the switchover that this belongs to.
+            return self.member_change_reply(Ok(format!("the primary is held on node {node}")));
+        }
+        let description = format!("lift the hold on node {node}");
+        self.context
+            .recent
+            .record_admin_request(node, &description, describe_requester(by));
+        self.member_change_reply(Ok(
+            "priorities decide again where the primary runs".to_owned()
+        ))
+    }
+
+    /// Keeps the primary on the node that an operator has just switched over to. Returns false if that is not confirmed.
+    pub(crate) async fn hold_primary(&self) -> bool {
+        // Priorities cannot be set until then.
+        if require_apply_level(&self.context.members(), Placement::APPLY_LEVEL).is_err() {
+            return true;
+        }
         let request = ChangeMemberRequest {
             change: Some(Change::HoldsPrimary(true)),
             by: None,
         };
-        let held = timeout(NEW_LEADER_TIMEOUT, self.handle_member_change(request)).await;
-        if !matches!(&held, Ok(Ok(reply)) if reply.accepted) {
-            tracing::info!(result = ?held, "the new primary did not confirm that it stays on its node");
-        }
+        let hold = async {
+            while !self
+                .handle_member_change(request.clone())
+                .await
+                .is_ok_and(|reply| reply.accepted)
+            {
+                sleep(RETRY_INTERVAL).await;
+            }
+        };
+        timeout(HOLD_TIMEOUT, hold).await.is_ok()
     }
 
     /// Handles a request to remove the Raft leader itself: switches over to another node, then

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 /// A node with more lag is not current.
 const CURRENT_LAG_MAX_MS: u64 = 5000;
-/// The wait is this much longer while a node is unhealthy. By default it then outlasts the ten minutes for which a restart
+/// The wait is this much longer while a node is unhealthy or catching up. By default it then outlasts the ten minutes for which a restart
 /// or a drill waits for a node.
 const DEGRADED_FACTOR: u32 = 4;
 /// A node that loses the primary role within this multiple of the wait after a return has had a setback.
@@ -19,7 +19,9 @@ const PROBATION_FACTOR: u32 = 20;
 /// Each consecutive setback doubles a node's wait, up to this many times.
 const DOUBLINGS_MAX: u32 = 6;
 /// The pause after a failed switchover, before any doubling.
-const RETRY_PAUSE: Duration = Duration::from_secs(5);
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
+/// A rolling restart that has waited for a node to catch up stops the next one within this time.
+const CATCH_UP_MEMORY: Duration = Duration::from_secs(10);
 
 pub(super) struct PrimarySituation<'a> {
     pub(super) own: NodeId,
@@ -56,7 +58,7 @@ pub(super) enum ReturnDelay {
     Unstable { to: NodeId, wait: Duration },
     #[error("its move to node {to} waits up to {} s for pinned sessions to end", .wait.as_secs())]
     PinnedSessions { to: NodeId, wait: Duration },
-    #[error("the switchover failed, and will be retried: {0}")]
+    #[error("the switchover will be retried: {0}")]
     Failed(String),
 }
 
@@ -74,6 +76,8 @@ pub(super) struct PlacementPolicy {
     /// The role, health and placement of each node, and the time of their last change.
     states: BTreeMap<NodeId, (Role, bool, Placement)>,
     changed_at: Instant,
+    /// When a node was last seen lagging, or waiting for a consistency check.
+    catching_up_at: Option<Instant>,
     /// For each node that could take over, the time since which it has been current.
     current_since: BTreeMap<NodeId, Instant>,
     tenure: Option<Tenure>,
@@ -88,6 +92,7 @@ impl PlacementPolicy {
             return_after,
             states: BTreeMap::new(),
             changed_at: now,
+            catching_up_at: None,
             current_since: BTreeMap::new(),
             tenure: None,
             setbacks: BTreeMap::new(),
@@ -100,6 +105,12 @@ impl PlacementPolicy {
             .nodes
             .iter()
             .filter(|(_, node)| !node.placement.is_reporting);
+        if nodes
+            .clone()
+            .any(|(_, node)| node.lag_ms > CURRENT_LAG_MAX_MS || node.may_differ())
+        {
+            self.catching_up_at = Some(now);
+        }
         let states = nodes.map(|(id, node)| {
             (
                 *id,
@@ -143,6 +154,10 @@ impl PlacementPolicy {
 
     pub(super) fn on_failed_move(&mut self, to: NodeId, error: String, now: Instant) {
         self.failure = Some((now + RETRY_PAUSE * self.backoff(to), error));
+    }
+
+    /// Records a switchover that has paused the clients in vain.
+    pub(super) fn on_setback(&mut self, to: NodeId, now: Instant) {
         *self.setbacks.entry(to).or_default() += 1;
         self.changed_at = now;
     }
@@ -221,7 +236,10 @@ impl PlacementPolicy {
         better: &[(NodeId, &NodeView)],
         now: Instant,
     ) -> Option<Result<NodeId, ReturnDelay>> {
-        let is_degraded = self.states.values().any(|(_, is_healthy, _)| !is_healthy);
+        let is_degraded = self.states.values().any(|(_, is_healthy, _)| !is_healthy)
+            || self
+                .catching_up_at
+                .is_some_and(|at| now < at + CATCH_UP_MEMORY);
         let factor = if is_degraded { DEGRADED_FACTOR } else { 1 };
         let current = better.iter().filter_map(|(to, node)| {
             let since = self.changed_at.max(*self.current_since.get(to)?);

@@ -107,10 +107,19 @@ impl ConsistencyChecker {
         }
     }
 
-    /// A permit stays open until its recipient has caught up.
+    /// A permit stays open until its recipient has caught up. Nothing waits for a reporting replica.
     fn is_any_server_cloned(&self, view: &ClusterView) -> bool {
-        self.context.applied_state().permits.current().is_some()
-            || view.nodes.values().any(|node| node.role == Role::Cloning)
+        let recipient = self
+            .context
+            .applied_state()
+            .permits
+            .current()
+            .map(|(_, permit)| permit.recipient);
+        let mut others = view
+            .nodes
+            .iter()
+            .filter(|(_, node)| !node.placement.is_reporting);
+        others.any(|(id, node)| node.role == Role::Cloning || recipient == Some(*id))
     }
 
     /// Returns the request to clone `node`, or `None` if this primary has yet to find one of its differences.

@@ -291,11 +291,8 @@ impl ClusterViewBuilder {
                 }
             };
             view.learner = !raft.voters.contains(&id);
-            view.placement = state
-                .members
-                .get(&id)
-                .map(|it| it.placement)
-                .unwrap_or_default();
+            let member = state.members.get(&id);
+            view.placement = member.map(|it| it.placement).unwrap_or_default();
             // The node's last report may predate the log entry that ended its epoch.
             if view.role == Role::Primary && state.primary != Some(id) {
                 (view.role, view.healthy) = (Role::Demoting, false);
@@ -306,11 +303,7 @@ impl ClusterViewBuilder {
         let nodes = ids.into_iter().map(node).collect();
         let (facts, now_ms) = (&self.context.facts, self.context.clock.wall_ms());
         facts.record_versions(&nodes);
-        for LastPeerStatusReport { report, .. } in reports.values() {
-            facts.record_archive(report.last_archive_ms, report.restorable_from_ms, now_ms);
-            facts.record_backup(report.last_backup_ms, now_ms);
-            facts.record_verification(report.last_trial_restore_ms, now_ms);
-        }
+        self.record_backup_facts(&reports, now_ms);
         ClusterView {
             held_up: find_outdated_nodes(&nodes),
             archive_age_s: facts::age_s(facts.last_archive_ms(now_ms), now_ms),
@@ -327,6 +320,15 @@ impl ClusterViewBuilder {
             accepted: (*state.accepted).clone(),
             nodes,
             retention: self.context.shared.retention.borrow().clone(),
+        }
+    }
+
+    fn record_backup_facts(&self, reports: &PeerReports, now_ms: u64) {
+        let facts = &self.context.facts;
+        for LastPeerStatusReport { report, .. } in reports.values() {
+            facts.record_archive(report.last_archive_ms, report.restorable_from_ms, now_ms);
+            facts.record_backup(report.last_backup_ms, now_ms);
+            facts.record_verification(report.last_trial_restore_ms, now_ms);
         }
     }
 

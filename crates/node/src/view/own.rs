@@ -76,11 +76,11 @@ impl LocalNodeStatusBuilder {
 
     pub(crate) fn view(&self) -> NodeView {
         let (context, latest) = (&self.context, &self.context.shared);
+        let features = FeatureState::of(context);
         let (control, health) = (latest.control().borrow().clone(), self.health());
-        let has_lease = context.serving.has_valid_lease(context.clock.boot_time());
         let raft = context.raft_view();
         let removed = context.participation.is_removed() && !raft.is_leader;
-        let role = match has_lease {
+        let role = match context.serving.has_valid_lease(context.clock.boot_time()) {
             // Whatever the state of its server, a removed node lets nothing through its gate and no
             // replica follows it.
             _ if removed => Role::Fenced,
@@ -106,13 +106,11 @@ impl LocalNodeStatusBuilder {
         };
         let message = message.map(|message| self.with_remedy(message, &control.phase));
         let progress = self.progress(&health.executed);
-        let lag_max = context.config.read_only.max_lag;
+        let (lag_max, placement) = (context.config.read_only.max_lag, context.placement());
         let (lag, exceeds_max_lag) = self.lag.observe(progress, lag_max, Instant::now());
-        let placement = context.placement();
         let is_stale = exceeds_max_lag && role == Role::Replica && !placement.is_reporting;
         let has_late_values = latest.pending_checks.borrow().late.is_some();
         let differs = latest.data_marks.get().listed_names();
-        let features = FeatureState::of(context);
         let backlog = features.backlog.borrow().clone();
         NodeView {
             role,

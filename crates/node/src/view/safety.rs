@@ -200,7 +200,9 @@ fn best_case_tolerance(voters: usize, servers: usize) -> usize {
 /// Returns the reasons why the cluster, as configured, survives no failure even when all nodes are
 /// healthy.
 fn configuration_limits(nodes: &BTreeMap<NodeId, NodeVotingAndLiveness<'_>>) -> Vec<String> {
-    let learners = nodes.iter().filter(|(_, node)| !node.is_intended_voter);
+    let learners = nodes
+        .iter()
+        .filter(|(_, node)| !node.is_intended_voter && !node.view.placement.is_reporting);
     let mut reasons: Vec<String> = learners
         .map(|(id, _)| {
             format!("node {id} is a learner: make it a voter with `quorate members promote`")

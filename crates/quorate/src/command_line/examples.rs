@@ -98,7 +98,7 @@ pub(super) const EXAMPLES: &[(&str, &str, &str)] = &[
         "quorate members promote --id 4"),
     ("members remove", "Remove node 2",
         "quorate members remove --id 2"),
-    ("members set", "Make node 3 the primary only if no other server can take over",
+    ("members set", "Make node 3 the primary only if no other can take over promptly",
         "quorate members set --id 3 --priority 0"),
     ("members drain", "Take node 2 out of service",
         "quorate members drain --id 2"),

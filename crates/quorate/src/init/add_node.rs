@@ -50,7 +50,7 @@ pub(crate) struct AddNodeArgs {
     /// Add a reporting replica: a learner that serves only its own read-only port, and whose lag delays nothing.
     #[arg(long, conflicts_with_all = ["witness", "learner"])]
     reporting: bool,
-    /// The priority with which the node becomes the primary, from 0 (only if no other can) to 100 [default: that of the node
+    /// The priority with which the node becomes the primary, from 0 (only if no other can take over promptly) to 100 [default: that of the node
     /// that it replaces, or 50].
     #[arg(long, value_name = "NUMBER", allow_negative_numbers = true, conflicts_with_all = ["witness", "reporting"])]
     priority: Option<Priority>,

@@ -157,12 +157,14 @@ mod tests {
         let expected = json!({"members": [
             {
                 "id": 1, "membership": "voter", "witness": false, "joined": true,
+                "priority": 50, "drained": false, "reporting": false,
                 "raft_role": "follower", "role": "replica",
                 "grpc_address": "db1:7013", "gate_address": "db1:7016",
                 "mysql_version": "8.4.6", "server_uuid": uuid,
             },
             {
                 "id": 2, "membership": "learner", "witness": false, "joined": false,
+                "priority": 50, "drained": false, "reporting": false,
                 "raft_role": null, "role": null,
                 "grpc_address": "db2:7013", "gate_address": "db2:7016",
                 "mysql_version": null, "server_uuid": null,
@@ -171,7 +173,7 @@ mod tests {
         assert_eq!(json!(list), expected);
         assert_eq!(
             list.members[1].row().join("|"),
-            "2|learner, not joined yet|-|-|db2:7013|db2:7016||-"
+            "2|learner, not joined yet|-|-|db2:7013|db2:7016||-|50"
         );
     }
 

@@ -1918,6 +1918,38 @@ pub struct KeepDataReply {
     #[prost(uint64, repeated, tag = "1")]
     pub unreachable: ::prost::alloc::vec::Vec<u64>,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MembersRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct MembersReply {
+    #[prost(message, repeated, tag = "1")]
+    pub members: ::prost::alloc::vec::Vec<Member>,
+}
+/// Changes the given parts of a member's `Placement`.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PlaceMember {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    #[prost(uint32, optional, tag = "2")]
+    pub priority: ::core::option::Option<u32>,
+    #[prost(bool, optional, tag = "3")]
+    pub is_drained: ::core::option::Option<bool>,
+}
+/// Allows a node that no config file lists to join the cluster. It becomes a learner when it sends a
+/// Join request.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AddMember {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    /// The new node's gRPC address as HOST:PORT, as the other nodes reach it.
+    #[prost(string, tag = "2")]
+    pub address: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub gate_address: ::prost::alloc::string::String,
+    /// Whether the node becomes a voter as soon as it has caught up with the log. Older leaders ignore this.
+    #[prost(bool, tag = "4")]
+    pub votes: bool,
+}
 /// A standalone proxy that is connected to a node.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ProxyStatus {
@@ -2507,7 +2539,7 @@ pub struct SwitchoverRequest {
 pub struct SwitchoverReply {
     #[prost(bool, tag = "1")]
     pub accepted: bool,
-    /// The human-readable reason if the request was not accepted.
+    /// The human-readable reason if the request was not accepted, and otherwise a warning, if any.
     #[prost(string, tag = "2")]
     pub reason: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "3")]
@@ -2682,13 +2714,6 @@ pub struct CheckFinding {
     #[prost(string, tag = "3")]
     pub advice: ::prost::alloc::string::String,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct MembersRequest {}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct MembersReply {
-    #[prost(message, repeated, tag = "1")]
-    pub members: ::prost::alloc::vec::Vec<Member>,
-}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangeMemberRequest {
     #[prost(message, optional, tag = "60")]
@@ -2714,31 +2739,6 @@ pub mod change_member_request {
         #[prost(bool, tag = "5")]
         HoldsPrimary(bool),
     }
-}
-/// Changes the given parts of a member's `Placement`.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PlaceMember {
-    #[prost(uint64, tag = "1")]
-    pub node: u64,
-    #[prost(uint32, optional, tag = "2")]
-    pub priority: ::core::option::Option<u32>,
-    #[prost(bool, optional, tag = "3")]
-    pub is_drained: ::core::option::Option<bool>,
-}
-/// Allows a node that no config file lists to join the cluster. It becomes a learner when it sends a
-/// Join request.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct AddMember {
-    #[prost(uint64, tag = "1")]
-    pub node: u64,
-    /// The new node's gRPC address as HOST:PORT, as the other nodes reach it.
-    #[prost(string, tag = "2")]
-    pub address: ::prost::alloc::string::String,
-    #[prost(string, tag = "3")]
-    pub gate_address: ::prost::alloc::string::String,
-    /// Whether the node becomes a voter as soon as it has caught up with the log. Older leaders ignore this.
-    #[prost(bool, tag = "4")]
-    pub votes: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangeMemberReply {

@@ -13,13 +13,14 @@ use tokio::time::Instant;
 use super::log_shipping::LogShipping;
 use crate::core::context::NodeContext;
 
-/// A follower that is missing at most this many log entries gets them during a leadership transfer.
-const TRANSFER_ENTRIES_MAX: u64 = 256;
+/// The entries that a new leader appends before its promotion. A follower that is missing more could lose the election
+/// that a leadership transfer starts.
+const TRANSFER_ENTRIES_MAX: u64 = 2;
 
 /// Derives read eligibility and the inputs of the role state machine from each new cluster view.
 pub(crate) struct ClusterViewEvaluator {
     context: Arc<NodeContext>,
-    /// The latest epoch that had a primary.
+    /// The latest epoch that had a primary, apart from one in which this node is still being promoted.
     last_epoch: Option<Epoch>,
     leader_contact_at: Instant,
     log_shipping: LogShipping,
@@ -48,7 +49,17 @@ impl ClusterViewEvaluator {
         self.context
             .serving
             .set_serves_reads(self.may_serve_reads(view));
-        self.last_epoch = view.primary.and(view.epoch).or(self.last_epoch);
+        let node = self.context.node();
+        let is_serving = view
+            .nodes
+            .get(&node)
+            .is_some_and(|own| own.role == Role::Primary);
+        if view
+            .primary
+            .is_some_and(|primary| primary != node || is_serving)
+        {
+            self.last_epoch = view.epoch;
+        }
         let ranks = self.ranks(view);
         if self.last_sent.as_ref() != Some(&ranks) {
             self.last_sent = Some(ranks.clone());
@@ -142,12 +153,16 @@ fn rank_voters(
     let own = own.map(|own| own.rank).unwrap_or_default();
     for peer in &mut peers {
         // The last report of a node that has just failed still looks good. Only its response to this leader shows that a
-        // transfer for the sake of its priority costs little.
+        // transfer for the sake of its placement costs little.
         let matched = raft.matched.get(&peer.node).copied().flatten();
         let has_log = matched.is_some_and(|matched| {
             raft.last_log.unwrap_or_default().0 <= matched.0.saturating_add(TRANSFER_ENTRIES_MAX)
         });
-        peer.rank.is_behind |= peer.rank.priority < own.priority && !has_log;
+        if !has_log && (own.is_drained || peer.rank.priority < own.priority) {
+            peer.rank.is_drained |= own.is_drained;
+            peer.rank.is_behind |= !own.is_behind;
+            peer.rank.priority = peer.rank.priority.max(own.priority);
+        }
     }
     (own, peers)
 }
@@ -194,10 +209,12 @@ mod tests {
 
     #[test]
     fn yields_to_a_preferred_peer_only_after_its_response() {
-        let mut preferred = replica(5, 0);
+        let (mut preferred, mut drained) = (replica(5, 0), replica(5, 0));
+        drained.placement.is_drained = true;
         preferred.placement.priority = Priority::MAX;
         for (matched, expected) in [(None, false), (Some(10), false), (Some(999), true)] {
             assert_eq!(yields(replica(5, 0), preferred.clone(), matched), expected);
+            assert_eq!(yields(drained.clone(), replica(5, 0), matched), expected);
         }
     }
 }

@@ -185,12 +185,25 @@ impl ClonePermitManager {
         if !member.is_some_and(is_same_incarnation) {
             return Err(ClonePermitError::NotAMember(request.node));
         }
-        if let Some((sequence, open)) = state.permits.current() {
-            if open.recipient != request.node {
-                return Err(ClonePermitError::CloneInProgress(open.recipient));
+        let is_reporting = |node| {
+            state
+                .members
+                .get(&node)
+                .is_some_and(|it| it.placement.is_reporting)
+        };
+        let mut preempted = None;
+        match state.permits.current() {
+            Some((sequence, open)) if open.recipient == request.node => {
+                self.close_permit(&leadership, sequence, "the recipient restarted the clone")
+                    .await?;
             }
-            self.close_permit(&leadership, sequence, "the recipient restarted the clone")
-                .await?;
+            Some((sequence, open))
+                if is_reporting(open.recipient) && !is_reporting(request.node) =>
+            {
+                preempted = Some(sequence)
+            }
+            Some((_, open)) => return Err(ClonePermitError::CloneInProgress(open.recipient)),
+            None => {}
         }
         let view = self.context.cluster_view();
         let donor = choose_donor(&view, request).map_err(ClonePermitError::NoDonor)?;
@@ -200,6 +213,14 @@ impl ClonePermitManager {
         log.first_needed(executed)
             .await
             .map_err(|cause| ClonePermitError::DonorTooFarBehind { donor, cause })?;
+        if let Some(sequence) = preempted {
+            self.close_permit(
+                &leadership,
+                sequence,
+                "another node goes before a reporting replica",
+            )
+            .await?;
+        }
         let permit = ClonePermit {
             recipient: request.node,
             incarnation: request.incarnation,

@@ -14,6 +14,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::core::context::NodeContext;
 use crate::core::leader::membership::{MemberJoinError, MembershipController};
+use crate::core::leadership::require_apply_level;
 use crate::tasks::BackgroundTasks;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -179,7 +180,9 @@ impl ClusterJoinTask {
                     it.placement.priority
                 }),
                 is_drained: known.is_some_and(|known| known.placement.is_drained),
-                is_reporting: config.placement.reporting && standing == Standing::Learner,
+                is_reporting: config.placement.reporting
+                    && standing == Standing::Learner
+                    && require_apply_level(&members, Placement::APPLY_LEVEL).is_ok(),
             },
         }
     }

@@ -105,6 +105,10 @@ pub async fn force_new_cluster<N: Net, H: Host, D: LogDisk>(
         mysql_address: config.mysql_address(),
         apply_level: quorate_consensus::apply::APPLY_LEVEL,
         standing: Standing::Voter,
+        placement: quorate_types::Placement {
+            priority: config.placement.initial_priority,
+            ..Default::default()
+        },
         ..Member::default()
     };
     let SingleVoterRecoveryPlan {

@@ -69,11 +69,12 @@ impl TestCluster {
 #[test]
 fn each_obstacle_delays_or_prevents_the_return() {
     type Change = fn(&mut TestCluster);
-    let cases: [(Option<u64>, Change); 14] = [
+    let cases: [(Option<u64>, Change); 15] = [
         (Some(1), |_| ()),
         (Some(2), |it| it.has_pinned_sessions = true),
         (Some(4), |it| it.node(3).role = Role::Down),
         (Some(4), |it| it.node(3).is_stopping = true),
+        (Some(4), |it| it.node(3).lag_ms = 6000),
         (Some(0), |it| {
             (it.is_held, it.node(1).placement.is_drained) = (true, true)
         }),
@@ -131,6 +132,7 @@ fn failed_switchover_is_retried_later_or_with_the_next_best_node() {
     let mut cluster = TestCluster::new();
     cluster.node(3).placement.priority = Priority::try_from(60).unwrap();
     assert_eq!(cluster.next_move(), Some((1, PREFERRED)));
+    cluster.policy.on_setback(PREFERRED, cluster.now);
     cluster
         .policy
         .on_failed_move(PREFERRED, "no".into(), cluster.now);

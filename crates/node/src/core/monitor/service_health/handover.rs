@@ -85,14 +85,19 @@ impl LeaderSituation<'_> {
         own.syncs_much_slower_than(other_us)
     }
 
-    /// Returns the best successor among those whose disk is much faster.
+    /// Returns the successor with the highest priority, and then the fastest disk, among those whose disk is much faster.
     fn faster_successor(&self) -> Option<NodeId> {
-        self.view
-            .best_successor(TakeoverPurpose::Handover, |_, node| {
+        let faster = self
+            .view
+            .successors(TakeoverPurpose::Handover)
+            .filter(|(_, node)| {
                 // A node reports no duration before its first sync.
                 let sync_us = node.service.disk_sync_us;
                 sync_us > 0 && self.is_slower_than(sync_us) && !node.placement.is_drained
-            })
+            });
+        let best = faster
+            .min_by_key(|(_, node)| (Reverse(node.placement.priority), node.service.disk_sync_us));
+        best.map(|(id, _)| *id)
     }
 }
 
