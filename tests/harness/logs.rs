@@ -14,6 +14,7 @@ pub const PEER_LOST: &[&str] = &[
     "raft_core: while requesting pre-vote, error: Unreachable node",
     "raft_core: while requesting vote, error: Unreachable node",
     "raft_core: A message will be ignored because this node is no longer Leader",
+    " step error: has to forward request to",
 ];
 
 /// Messages that a sidecar logs when its mysqld is starved of CPU time.

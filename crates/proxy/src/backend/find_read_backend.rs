@@ -21,6 +21,9 @@ use crate::gate::protocol::RequestedSessionKind;
 const GATE_WAIT: Duration = Duration::ZERO;
 /// How long a session that already has a server may search for a replica.
 const REPLICA_SEARCH_TIMEOUT: Duration = Duration::from_millis(100);
+/// How long a session may search for a reporting replica. No failover brings one back, and the
+/// client must get the error before its own connect timeout.
+const REPORTING_SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay before trying all nodes again after none could serve reads.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
@@ -51,9 +54,8 @@ pub(crate) async fn find_read_backend(
 ) -> Result<BackendConnection, FindBackendError> {
     let settings = &proxy.parts.settings;
     let max_wait = match search {
-        ReadBackendPreference::PreferReplica | ReadBackendPreference::Reporting => {
-            settings.connection_wait
-        }
+        ReadBackendPreference::PreferReplica => settings.connection_wait,
+        ReadBackendPreference::Reporting => settings.connection_wait.min(REPORTING_SEARCH_TIMEOUT),
         ReadBackendPreference::PreferPrimary => FRESH_READ_TIMEOUT,
         ReadBackendPreference::ReplicasOnly | ReadBackendPreference::SplitReads => {
             REPLICA_SEARCH_TIMEOUT
