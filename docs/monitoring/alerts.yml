@@ -1,4 +1,5 @@
-# Prometheus alert rules for Quorate. Scrape all nodes of a cluster in one job, whose name must begin with `quorate`.
+# Prometheus alert rules for Quorate. Scrape all nodes of a cluster in one job, whose name must begin with `quorate`,
+# such as `quorate-shop`. The summaries name the cluster by its job.
 # The `manual` annotation refers to the alert's runbook.
 groups:
   - name: quorate
@@ -8,7 +9,7 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "The cluster is not accepting writes"
+          summary: "The cluster{{ with $labels.job }} {{ . }}{{ end }} is not accepting writes"
           manual: docs/troubleshooting/alerts.md#quoratenowrites
 
       - alert: QuorateNoFailureSurvived
@@ -16,7 +17,7 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "The cluster would stop accepting writes if another node failed"
+          summary: "The cluster {{ $labels.job }} would stop accepting writes if another node failed"
           manual: docs/troubleshooting/alerts.md#quoratenofailuresurvived
 
       - alert: QuorateNodeDown
@@ -47,7 +48,7 @@ groups:
         expr: max by (job) (increase(quorate_failovers_total[10m])) > 0
         labels: { severity: warning }
         annotations:
-          summary: "An unplanned failover has promoted another node to primary"
+          summary: "An unplanned failover in {{ $labels.job }} has promoted another node to primary"
           manual: docs/troubleshooting/alerts.md#quoratefailover
 
       - alert: QuorateFailoverSlow
@@ -56,7 +57,7 @@ groups:
           or on (job) max by (job) (quorate_failover_delay_seconds) > 5
         labels: { severity: warning }
         annotations:
-          summary: "A failover would take about {{ $value | humanizeDuration }}: replicas are still applying changes{{ with $labels.table }} to {{ . }}{{ end }}"
+          summary: "A failover in {{ $labels.job }} would take about {{ $value | humanizeDuration }}: replicas are still applying changes{{ with $labels.table }} to {{ . }}{{ end }}"
           manual: docs/troubleshooting/alerts.md#quoratefailoverslow
 
       - alert: QuorateConnectionsLost
@@ -81,9 +82,9 @@ groups:
           summary: "A disk of {{ $labels.instance }} needs {{ $value | humanizeDuration }} for a sync"
           manual: docs/troubleshooting/alerts.md#quoratediskslow
 
-      # The excluded kinds have alerts of their own, except that reports may block a reporting replica.
+      # The excluded kinds have alerts of their own, except that reports may block a reporting replica, and schema changes may queue.
       - alert: QuorateNodeWarning
-        expr: quorate_warning{kind!~"configuration_differs|disk_low|primary_not_preferred|report_blocks_replication"} > 0
+        expr: quorate_warning{kind!~"configuration_differs|disk_low|primary_not_preferred|report_blocks_replication|schema_change_queued"} > 0
         for: 2m
         labels: { severity: warning }
         annotations:
@@ -127,7 +128,7 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "Flow control is delaying commits because the replicas cannot keep up"
+          summary: "Flow control is delaying commits in {{ $labels.job }} because the replicas cannot keep up"
           manual: docs/troubleshooting/alerts.md#quoratecommitsdelayed
 
       - alert: QuorateSourceNotFollowed
@@ -135,7 +136,7 @@ groups:
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "The cluster rejects writes, and replication from an external source is stopped or lagging"
+          summary: "The cluster {{ $labels.job }} rejects writes, and replication from an external source is stopped or lagging"
           manual: docs/troubleshooting/alerts.md#quoratesourcenotfollowed
 
       - alert: QuorateLogNearlyFull
@@ -173,7 +174,7 @@ groups:
         expr: increase(quorate_consistency_repairs_total[1h]) > 0
         labels: { severity: warning }
         annotations:
-          summary: "The consistency check cloned a server whose rows differed: review its previous data"
+          summary: "The consistency check cloned a server of {{ $labels.job }} whose rows differed: review its previous data"
           manual: docs/troubleshooting/alerts.md#quorateserverrepaired
 
       # Set the threshold to a few times the duration of one pass over your data.
@@ -181,7 +182,7 @@ groups:
         expr: min by (job) (quorate_consistency_check_age_seconds > 0) > 7 * 86400
         labels: { severity: warning }
         annotations:
-          summary: "The consistency check has not completed a pass for 7 days"
+          summary: "The consistency check of {{ $labels.job }} has not completed a pass for 7 days"
           manual: docs/troubleshooting/alerts.md#quorateconsistencycheckold
 
       # Adjust the threshold to your backup schedule.
@@ -189,7 +190,7 @@ groups:
         expr: min by (job) (quorate_backup_age_seconds) > 36 * 3600
         labels: { severity: warning }
         annotations:
-          summary: "The last complete backup is older than 36 hours"
+          summary: "The last complete backup of {{ $labels.job }} is older than 36 hours"
           manual: docs/troubleshooting/alerts.md#quoratebackupold
 
       # Remove this rule if you take backups with other tools.
@@ -198,7 +199,7 @@ groups:
         for: 36h
         labels: { severity: warning }
         annotations:
-          summary: "No complete backup has been recorded"
+          summary: "No complete backup of {{ $labels.job }} has been recorded"
           manual: docs/troubleshooting/alerts.md#quoratenobackup
 
       - alert: QuorateArchiveStopped
@@ -206,7 +207,7 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "The binlog archive has stopped advancing: point-in-time recovery does not cover recent transactions"
+          summary: "The binlog archive of {{ $labels.job }} has stopped advancing: point-in-time recovery does not cover recent transactions"
           manual: docs/troubleshooting/alerts.md#quoratearchivestopped
 
       # The second part covers backups that were never verified. It looks back only 8 days, which is enough for one
@@ -239,7 +240,7 @@ groups:
         for: 1d
         labels: { severity: info }
         annotations:
-          summary: "A node still runs an older Quorate version than another node: `quorate status` shows which node"
+          summary: "A node of {{ $labels.job }} still runs an older Quorate version than another node: `quorate status` shows which node"
           manual: docs/troubleshooting/alerts.md#quorateupgradeunfinished
 
       - alert: QuorateMessagesLost
