@@ -1,4 +1,5 @@
 //! The status, metrics, alerts and dashboards.
 
 mod configuration;
+mod sessions;
 mod status;

@@ -54,6 +54,7 @@ mod rolling_restart;
 mod row_audit;
 mod seed;
 mod server_uuid;
+mod sessions;
 mod slot;
 mod small_disk;
 mod sql;

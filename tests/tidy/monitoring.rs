@@ -9,6 +9,7 @@ use super::metrics;
 
 const ALERT_RULES: &str = "docs/monitoring/alerts.yml";
 const DASHBOARD: &str = "docs/monitoring/grafana.json";
+const OVERVIEW: &str = "docs/monitoring/grafana-overview.json";
 const RUNBOOKS: &str = "docs/troubleshooting/alerts.md";
 
 /// The paragraphs that every runbook has.
@@ -61,7 +62,7 @@ fn each_alert_has_a_runbook_and_each_runbook_an_alert() {
 fn referenced_metrics_exist() {
     let known = metrics::documented_samples();
     let mut violations = Vec::new();
-    for name in [ALERT_RULES, DASHBOARD, RUNBOOKS] {
+    for name in [ALERT_RULES, DASHBOARD, OVERVIEW, RUNBOOKS] {
         let text = read_file(name);
         let used = metric_names(&text);
         assert!(!used.is_empty(), "{name}: found no metrics");

@@ -11,3 +11,4 @@ pub mod shell;
 pub mod size;
 pub mod table;
 pub mod time;
+pub mod watch;

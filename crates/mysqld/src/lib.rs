@@ -84,6 +84,7 @@ pub use session::accounts::{
     CAPTURE_USER, CLONE_USER, CONTROL_USER, FEED_USER, FOLLOWER_USER, InternalAccountPasswords,
     NODE_USERS, RESERVED_USERS,
 };
+pub use session::activity::{ServerActivity, SessionActivity};
 pub use session::admin::{AdminSession, AdminSessionError, MysqldIdentity, comma_list, hex};
 pub use session::applier_activity::{ApplierState, ApplierThreadSample};
 pub use session::apply_cost::RowLookupMethod;

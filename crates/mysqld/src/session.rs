@@ -6,6 +6,7 @@
 //! cluster.
 
 pub(crate) mod accounts;
+pub(crate) mod activity;
 pub(crate) mod admin;
 mod application_logins;
 pub(crate) mod applier;
@@ -29,6 +30,7 @@ pub(crate) mod filters;
 pub(crate) mod foreign_keys;
 pub(crate) mod initial_accounts;
 pub(crate) mod inspection;
+mod lock_waits;
 pub(crate) mod new_account;
 pub(crate) mod open_transactions;
 pub(crate) mod password_hash;

@@ -116,6 +116,12 @@ pub trait Net: Clone + Send + Sync + 'static {
         std::future::ready(None)
     }
 
+    /// Returns the address from which this machine reaches one of `others`, unless they are all on loopback. The caller must
+    /// apply a timeout.
+    fn source_towards(&self, _others: &[Endpoint]) -> impl Future<Output = Option<IpAddr>> + Send {
+        std::future::ready(None)
+    }
+
     /// Returns the addresses of the machine's network interfaces, primary addresses first.
     fn interface_addresses(&self) -> Vec<IpAddr> {
         Vec::new()

@@ -23,12 +23,20 @@ pub(crate) async fn as_seen_by(
     {
         return None;
     }
-    let routes: FuturesUnordered<_> = others
-        .iter()
-        .map(|other| source_for(cache, other))
-        .collect();
-    let own = routes.filter_map(ready).next().await?;
+    let own = source_towards(cache, others).await?;
     Some(Endpoint::Tcp(SocketAddr::new(own, to.port()?).to_string()))
+}
+
+/// See [`crate::Net::source_towards`].
+pub(crate) async fn source_towards(
+    cache: &PeerAddressCache,
+    others: &[Endpoint],
+) -> Option<IpAddr> {
+    let routes = others.iter().map(|other| source_for(cache, other));
+    FuturesUnordered::from_iter(routes)
+        .filter_map(ready)
+        .next()
+        .await
 }
 
 async fn resolve(cache: &PeerAddressCache, to: &Endpoint) -> Option<Vec<SocketAddr>> {

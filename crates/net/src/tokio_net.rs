@@ -71,6 +71,10 @@ impl Net for TokioNet {
         crate::own_name::as_seen_by(&PEER_ADDRESSES, to, others).await
     }
 
+    async fn source_towards(&self, others: &[Endpoint]) -> Option<IpAddr> {
+        crate::own_name::source_towards(&PEER_ADDRESSES, others).await
+    }
+
     fn interface_addresses(&self) -> Vec<IpAddr> {
         interface_addresses()
     }

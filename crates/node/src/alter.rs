@@ -105,6 +105,10 @@ impl SchemaChangeHost for NodeHost {
         set_if_changed(&FeatureState::of(&self.context).schema_change, change);
     }
 
+    fn on_queued(&self, table: String) {
+        FeatureState::of(&self.context).queued_changes.record(table);
+    }
+
     async fn on_cutover_interrupted(&self, epoch: Epoch) {
         self.context
             .role_requests

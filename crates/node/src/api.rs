@@ -19,6 +19,7 @@ pub(crate) mod metrics;
 pub(crate) mod probe;
 pub(crate) mod restart;
 pub(crate) mod server_check;
+pub(crate) mod sessions;
 mod settings;
 pub(crate) mod statements;
 mod template;

@@ -2,17 +2,21 @@
 
 pub(crate) mod backlog;
 pub(crate) mod connected_proxies;
+mod queued_changes;
 pub(crate) mod reported_state;
 pub(crate) mod unchecked_tables;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use quorate_types::{DiscardedTransactions, Epoch, FollowStatus, NodeId, SchemaChangeProgress};
 use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
 
 use self::backlog::LocalApplyBacklog;
 use self::connected_proxies::ConnectedProxies;
+use self::queued_changes::QueuedSchemaChanges;
 use self::reported_state::{PeerStates, ReportedState};
 use self::unchecked_tables::UncheckedTables;
 use crate::core::context::NodeContext;
@@ -42,9 +46,12 @@ pub(crate) struct FeatureState {
     pub(crate) discarded_transactions: watch::Sender<Vec<DiscardedTransactions>>,
     /// The online schema change that this node runs as the primary.
     pub(crate) schema_change: watch::Sender<Option<SchemaChangeProgress>>,
+    pub(crate) queued_changes: QueuedSchemaChanges,
     /// The state of `quorate follow`. `Some` only on a primary that does not accept client writes.
     pub(crate) following: watch::Sender<Option<FollowStatus>>,
     pub(crate) backlog: watch::Sender<LocalApplyBacklog>,
+    /// When the check of suspect tables began, and the table that it has reached. It is dropped with the check.
+    pub(crate) suspect_check: watch::Sender<Weak<(Instant, String)>>,
     /// The tables that the background check could not compare completely.
     pub(crate) unchecked_tables: watch::Sender<UncheckedTables>,
     /// The state in the peers' current status reports. It is never older than the cluster view.
@@ -58,6 +65,13 @@ impl FeatureState {
     pub(crate) fn of(context: &NodeContext) -> &Self {
         let state = context.features.downcast_ref();
         state.expect("a node's context is created with its feature state")
+    }
+
+    /// Returns the progress of a check of suspect tables, if that has lasted long enough for an operator to wonder.
+    pub(crate) fn suspect_check_message(&self) -> Option<String> {
+        const DELAY: Duration = Duration::from_secs(5);
+        let (started, progress) = &*self.suspect_check.borrow().upgrade()?;
+        (started.elapsed() >= DELAY).then(|| progress.clone())
     }
 
     pub(crate) fn peer_state(&self, node: NodeId) -> Option<Arc<ReportedState>> {

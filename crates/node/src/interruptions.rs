@@ -9,7 +9,7 @@ use futures_util::future::{BoxFuture, join_all};
 use quorate_mysqld::ExitCause;
 use quorate_proxy::{
     Cancellation, CancelledCommand, CancelledStatements, GateHandle, Interruptions, ProxyHandle,
-    decode_cancelled, encode_cancelled,
+    assigns_session_id, decode_cancelled, encode_cancelled,
 };
 use quorate_types::{Epoch, NodeId, Role};
 use quorate_wire::v1::interruptions_client::InterruptionsClient;
@@ -122,6 +122,7 @@ impl Interruptions for NodeInterruptions {
         let peers = view.nodes.iter();
         let peers =
             peers.filter(|(id, node)| **id != self.context.node() && node.role != Role::Down);
+        let peers = peers.filter(|(id, _)| assigns_session_id(**id, command.session_id));
         let reports = peers.map(|(id, _)| self.report_kill_to(*id, request));
         join_all(reports).map(drop).boxed()
     }
@@ -146,12 +147,7 @@ impl interruptions_server::Interruptions for InterruptionsService {
     }
 
     async fn report_kill(&self, request: Request<ReportKillRequest>) -> RpcResult<ReportKillReply> {
-        let request = require_node_caller(request)?;
-        self.proxy.cancel(CancelledCommand {
-            session_id: request.session_id,
-            command_number: request.command_number,
-            cancellation: Cancellation::new(request.only_query),
-        });
+        self.proxy.cancel(require_node_caller(request)?.into());
         Ok(Response::new(ReportKillReply {}))
     }
 }

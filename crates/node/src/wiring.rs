@@ -17,6 +17,7 @@ use crate::api::backup::BackupService;
 use crate::api::export::BinlogExporter;
 use crate::api::grpc::GrpcServer;
 use crate::api::metrics::register_status;
+use crate::api::sessions::SessionsService;
 use crate::api::statements::StatementsService;
 use crate::backlog;
 use crate::before_writes::PrepareForClients;
@@ -129,7 +130,6 @@ pub(crate) fn start_components<N: Net, H: Host>(
     let follow = follow::start(context, &handles.consensus, server, state.clone(), tasks);
     start_server_monitoring(context, server, &state, handles, throttle, tasks);
     SettingsSynchronizer::start(context, server, state, tasks);
-    let statements = StatementsService::new(context, alter.remote);
 
     // Log retention, the status and cluster membership.
     LogRetentionTask::start(context, tasks);
@@ -142,6 +142,7 @@ pub(crate) fn start_components<N: Net, H: Host>(
 
     // The gRPC, health check and HTTP endpoints.
     let exporter = BinlogExporter::new(context, server.net.clone(), local_feed);
+    let sessions = SessionsService::new(context, server.clone(), &proxy, &gate, throttle);
     let admin = AdminService {
         context: context.clone(),
         own_view: local_view,
@@ -154,9 +155,10 @@ pub(crate) fn start_components<N: Net, H: Host>(
             server: server.clone(),
             accounts,
             interruptions: NodeInterruptions::new(context, &gate),
+            sessions,
             tables: verifier,
             server_validator: LocalErrantGtidHandler::new(context, server.clone()),
-            statements,
+            statements: StatementsService::new(context, alter.remote),
             alter: alter.admin,
             follow,
         },

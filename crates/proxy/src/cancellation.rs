@@ -7,6 +7,7 @@
 use std::pin::pin;
 
 use parking_lot::Mutex;
+use quorate_wire::v1::ReportKillRequest;
 use tokio::sync::Notify;
 
 /// The effect of a user's `KILL`. The later variant includes the earlier one.
@@ -35,6 +36,16 @@ pub struct CancelledCommand {
     pub session_id: u32,
     pub command_number: u64,
     pub cancellation: Cancellation,
+}
+
+impl From<ReportKillRequest> for CancelledCommand {
+    fn from(request: ReportKillRequest) -> Self {
+        Self {
+            session_id: request.session_id,
+            command_number: request.command_number,
+            cancellation: Cancellation::new(request.only_query),
+        }
+    }
 }
 
 /// Whether a client is waiting for the response to a command, and whether that command was cancelled.

@@ -61,6 +61,7 @@ pub use account_snapshot::{AccountSnapshot, AccountsVersion};
 pub use backend::clone_tunnel::{CloneTunnel, CloneTunnelError};
 pub use backend::dial::GateAddressResolver;
 pub use backend::drain::{DrainStage, PortDrain};
+pub use backend::migration_state::assigns_session_id;
 pub use cancellation::{Cancellation, CancelledCommand};
 pub use client_process::ClientProcess;
 pub use fresh::FreshReadSource;
@@ -87,8 +88,8 @@ pub use traits::{
     AccountVerifier, AlterTicketIssuer, CancelledStatements, ClusterWatch, CommitOutcomes,
     CommitTicket, CommitTicketIssuer, ConnectionClass, ConnectionPermit, Interruptions,
     LoggedCommit, LoginCheckError, MysqldNotAcceptingClientsError, MysqldSessionControl,
-    OnlineAlterStep, OnlineAlterStepResult, OnlineSchemaChanges, RoleWatch, StreamConnector,
-    TicketedConnection,
+    OnlineAlterStep, OnlineAlterStepResult, OnlineSchemaChanges, RoleWatch, SessionOrigin,
+    StreamConnector, TicketedConnection,
 };
 
 #[cfg(test)]

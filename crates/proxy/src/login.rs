@@ -71,6 +71,8 @@ pub(crate) struct ClientHandshake {
     pub(crate) client_capabilities: u32,
     /// The address from which the client connected.
     pub(crate) peer: Option<IpAddr>,
+    /// The client's own address, unless it is on this machine. It differs from `peer` behind a load balancer.
+    pub(crate) remote_address: Option<IpAddr>,
 }
 
 impl ClientHandshake {
@@ -158,11 +160,12 @@ impl FrontendConfig {
     }
 
     /// Returns a login relay with the proxy's certificate and load balancer networks.
-    pub(crate) fn login_relay(&self, session_id: u32) -> LoginRelay<'_> {
+    pub(crate) fn login_relay(&self, session_id: u32, machine: Option<IpAddr>) -> LoginRelay<'_> {
         LoginRelay {
             tls: self.tls.as_ref().map(TlsCertificateSource::Proxy),
             balancers: Some(self.unread_balancers()),
             session_id: self.keeps_sessions.then_some(session_id),
+            machine,
         }
     }
 }
@@ -221,6 +224,8 @@ pub(crate) struct LoginRelay<'b> {
     pub(crate) balancers: Option<&'b [IpNetwork]>,
     /// The ID that a session that can migrate gets instead of the server's connection ID.
     pub(crate) session_id: Option<u32>,
+    /// The address that stands for a client on this machine, because loopback would tell an operator nothing.
+    pub(crate) machine: Option<IpAddr>,
 }
 
 impl LoginRelay<'_> {
@@ -280,7 +285,8 @@ impl LoginRelay<'_> {
             return Ok(Err(ForwardingStopReason::ClientClosed));
         }
         hooks.on_client_login(&login);
-        if let Some(address) = address {
+        let remote_address = address.filter(|address| !address.is_loopback());
+        if let Some(address) = remote_address.or(self.machine).or(address) {
             login = with_attribute(login, CLIENT_IP, &address.to_string());
         }
         Ok(Ok(ClientHandshake {
@@ -291,6 +297,7 @@ impl LoginRelay<'_> {
             has_socket_tls: false,
             client_capabilities: 0,
             peer: client.peer(),
+            remote_address,
         }))
     }
 
@@ -303,7 +310,7 @@ impl LoginRelay<'_> {
         if !is_within(balancers, peer) {
             return Ok(peer);
         }
-        read_proxy_header(client).await
+        Ok(read_proxy_header(client).await?.or(peer))
     }
 }
 

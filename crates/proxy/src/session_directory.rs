@@ -1,11 +1,14 @@
-//! Lists the server connections of each session on this node's ports, so that `KILL` can find them.
+//! Lists the server connections of each session on this node's ports, so that `KILL` and `quorate sessions` can find them.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use quorate_types::{Epoch, NodeId};
+use quorate_wire::v1::{ProxiedConnection, SchemaChangeWait};
+use tokio::time::Instant;
 
 use crate::cancellation::{CancelledCommand, CommandStatus};
 
@@ -34,6 +37,23 @@ pub(crate) struct SessionIdentity {
     pub(crate) is_id_known: AtomicBool,
     /// Zero if there is none.
     pub(crate) former_id: AtomicU32,
+    /// Has more than one strong reference while the session waits for a replica to catch up.
+    pub(crate) freshness_waits: Weak<()>,
+    pub(crate) notes: Mutex<SessionNotes>,
+}
+
+/// The facts about a session that only operators need.
+#[derive(Debug, Default)]
+pub(crate) struct SessionNotes {
+    /// `None` for a client on this machine.
+    pub(crate) client_address: Option<IpAddr>,
+    pub(crate) pinned_by: Option<&'static str>,
+    /// Whether its password was not cached at its login.
+    pub(crate) needs_password: bool,
+    /// The table of the online schema change for which it waits, and since when.
+    pub(crate) schema_change: Option<(String, Instant)>,
+    /// Whether that change waits for another.
+    pub(crate) is_queued: bool,
 }
 
 impl SessionIdentity {
@@ -120,6 +140,37 @@ impl SessionDirectory {
                 },
             )
             .collect()
+    }
+
+    /// Describes every connection. `has_password` returns whether a user's password is cached.
+    pub(crate) fn describe(&self, has_password: impl Fn(&str) -> bool) -> Vec<ProxiedConnection> {
+        let describe = |(&(session_id, node, connection_id), entry): (&ConnectionKey, &Entry)| {
+            let (session, notes) = (&entry.session, entry.session.notes.lock());
+            let is_password_unknown = notes.needs_password && !has_password(&entry.user);
+            let pinned_by = notes
+                .pinned_by
+                .or(is_password_unknown.then_some("an unknown password"));
+            let change = notes.schema_change.as_ref();
+            ProxiedConnection {
+                node: node.0,
+                connection_id,
+                session_id,
+                command_number: session.command.number(),
+                client_address: notes
+                    .client_address
+                    .map(|it| it.to_string())
+                    .unwrap_or_default(),
+                pinned_by: pinned_by.unwrap_or_default().to_owned(),
+                waits_for_freshness: entry.epoch.is_none()
+                    && session.freshness_waits.strong_count() > 1,
+                schema_change: change.map(|(table, since)| SchemaChangeWait {
+                    table: table.clone(),
+                    is_queued: notes.is_queued,
+                    duration_s: since.elapsed().as_secs(),
+                }),
+            }
+        };
+        self.0.lock().iter().map(describe).collect()
     }
 
     /// Announces a `KILL` of `id` to the sessions that it may refer to.

@@ -45,6 +45,9 @@ pub trait StreamConnector: Send + Sync + 'static {
         others: &'a [Endpoint],
     ) -> BoxFuture<'a, Option<Endpoint>>;
 
+    /// Returns this machine's address as [`Net::source_towards`] does.
+    fn own_address_towards<'a>(&'a self, others: &'a [Endpoint]) -> BoxFuture<'a, Option<IpAddr>>;
+
     /// Returns the addresses of the machine's network interfaces.
     fn own_addresses(&self) -> Vec<IpAddr>;
 
@@ -78,6 +81,10 @@ impl<N: Net> StreamConnector for N {
         others: &'a [Endpoint],
     ) -> BoxFuture<'a, Option<Endpoint>> {
         self.as_seen_by(to, others).boxed()
+    }
+
+    fn own_address_towards<'a>(&'a self, others: &'a [Endpoint]) -> BoxFuture<'a, Option<IpAddr>> {
+        self.source_towards(others).boxed()
     }
 
     fn own_addresses(&self) -> Vec<IpAddr> {
@@ -421,6 +428,15 @@ pub enum ConnectionClass {
     Administrator,
 }
 
+/// Where a gate's session comes from. No client can influence it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SessionOrigin {
+    /// The address of the client or of its standalone proxy, if it is known.
+    pub client: Option<IpAddr>,
+    /// The node to which they have connected.
+    pub node: NodeId,
+}
+
 /// The right to one of mysqld's connections, until it is dropped.
 pub type ConnectionPermit = Box<dyn Send + Sync>;
 
@@ -428,7 +444,7 @@ pub type ConnectionPermit = Box<dyn Send + Sync>;
 /// connection ID in the server's greeting.
 pub trait MysqldSessionControl: Send + Sync + 'static {
     /// Records that the session with this id belongs to the gate. Called before its client logs in.
-    fn on_session_started(&self, _id: u32) {}
+    fn on_session_started(&self, _id: u32, _origin: SessionOrigin) {}
 
     /// Makes one attempt to kill the session, which then executes nothing more and is disconnected.
     /// A commit that is already in the binlog keeps waiting for its ACK.

@@ -35,6 +35,7 @@ use crate::proxy::ProxyArgs;
 use crate::recover::RecoverArgs;
 use crate::restart::RestartArgs;
 use crate::restore_rows::RestoreRowsArgs;
+use crate::sessions::SessionsArgs;
 use crate::settings::SettingsCommand;
 use crate::sql::SqlArgs;
 use crate::status::StatusArgs;
@@ -72,6 +73,7 @@ pub(crate) enum Command {
     Outcome(CommitStatusLookupArgs),
     Switchover(SwitchoverArgs),
     History(HistoryArgs),
+    Sessions(SessionsArgs),
     Restart(RestartArgs),
     /// Show or change MySQL's settings.
     #[command(subcommand)]

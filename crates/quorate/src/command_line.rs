@@ -24,7 +24,8 @@ use quorate_net::Endpoint;
 use crate::args::{Args, Command};
 
 /// The commands that change nothing. All others print which cluster they found before they run.
-const READ_ONLY_COMMANDS: [&str; 6] = [
+const READ_ONLY_COMMANDS: [&str; 7] = [
+    "sessions",
     "settings show",
     "status",
     "history",
@@ -169,7 +170,10 @@ impl ParsedCommandLine {
     }
 
     fn is_read_only(&self) -> bool {
+        let kills = |id| self.leaf().try_contains_id(id).unwrap_or(false);
         READ_ONLY_COMMANDS.contains(&self.path().join(" ").as_str())
+            && !kills("cancel")
+            && !kills("close")
     }
 
     /// Returns whether a peer may stand in for the local node. It may not for a command that

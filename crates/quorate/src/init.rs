@@ -49,6 +49,9 @@ pub(crate) struct InitArgs {
     /// one is node 1. If omitted, they are prompted for on a terminal.
     #[arg(long, value_name = "HOSTS", value_delimiter = ',')]
     hosts: Vec<String>,
+    /// The cluster's name in the status, the metrics and the alerts [default: from the hosts, such as db1-db2-db3.example].
+    #[arg(long, value_parser = add_proxy::parse_name, conflicts_with_all = ["add", "add_witness"])]
+    name: Option<String>,
     /// Comma-separated hosts to add to the existing cluster whose files are in the --out directory.
     #[arg(long, value_name = "HOSTS", value_delimiter = ',', conflicts_with_all = ["hosts", "witness", "prometheus"])]
     add: Vec<String>,
@@ -89,12 +92,27 @@ pub(crate) struct InitArgs {
 /// The description of a new cluster.
 #[derive(Default)]
 struct ClusterPlan<'a> {
+    name: Option<&'a str>,
     machines: &'a [NodeIdHostAndRole],
     priorities: BTreeMap<u64, Priority>,
     prometheus: bool,
     proxies: &'a [String],
     /// The server whose configuration it takes over, and the file that describes that server.
     source: Option<(&'a SourceServer, &'a Path)>,
+}
+
+impl ClusterPlan<'_> {
+    /// By default, this is the hosts of the servers, with their common domain only once.
+    fn name(&self) -> String {
+        let servers = self.machines.iter().filter(|machine| !machine.witness);
+        let hosts: Vec<_> = servers.map(|machine| machine.host.to_string()).collect();
+        let domain = hosts.last().and_then(|host| Some(&host[host.find('.')?..]));
+        let domain = domain.filter(|domain| hosts.iter().all(|host| host.ends_with(domain)));
+        let domain = domain.unwrap_or_default();
+        let names = hosts.iter().filter_map(|host| host.strip_suffix(domain));
+        let default = || (Vec::from_iter(names).join("-") + domain).replace(':', "_");
+        self.name.map_or_else(default, str::to_owned)
+    }
 }
 
 pub(crate) async fn run(args: &InitArgs) -> anyhow::Result<()> {
@@ -126,6 +144,7 @@ pub(crate) async fn run(args: &InitArgs) -> anyhow::Result<()> {
         None => None,
     };
     let plan = ClusterPlan {
+        name: args.name.as_deref(),
         machines: &machines,
         priorities,
         prometheus: args.prometheus,
@@ -208,7 +227,7 @@ fn generate(out: &Path, plan: &ClusterPlan<'_>) -> anyhow::Result<()> {
         operations::backup_files(&authority, machines)?,
     )];
     if prometheus {
-        let mut files = operations::prometheus_files(machines);
+        let mut files = operations::prometheus_files(&plan.name(), machines);
         files.extend(monitoring_cert.clone());
         extra_dirs.push(("prometheus".to_owned(), files));
     }

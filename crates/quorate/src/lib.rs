@@ -38,6 +38,7 @@ mod proxy;
 mod recover;
 mod restart;
 mod restore_rows;
+mod sessions;
 mod settings;
 mod sql;
 mod status;
@@ -129,6 +130,7 @@ fn execute(command: Command) -> anyhow::Result<()> {
         Command::Outcome(args) => block_on(outcome::run(&args)),
         Command::Switchover(args) => block_on(switchover::run(&args)),
         Command::History(args) => block_on(history::run(&args)),
+        Command::Sessions(args) => block_on(sessions::run(&args)),
         Command::Restart(args) => block_on(restart::run(&args)),
         Command::Settings(args) => block_on(settings::run(&args)),
         Command::AddNode(args) => block_on(init::add_node::run(&args)),

@@ -1,21 +1,27 @@
 //! `quorate status`: prints the cluster status as a table or as JSON.
 
-use std::io::IsTerminal;
+mod fleet;
+
+use std::path::PathBuf;
 use std::time::Duration;
 
+use fleet::FleetReport;
 use quorate_client::cluster::address::NodeAddressArgs;
 use quorate_client::cluster::status::fetch;
 use quorate_client::cluster::status_text::render_status;
 use quorate_client::cluster::wait;
-use quorate_client::output::print::write_stdout;
-
-const WATCH_INTERVAL: Duration = Duration::from_secs(1);
+use quorate_client::output::json::OutputArgs;
+use quorate_client::output::watch::print_repeatedly;
 
 /// Show the cluster's nodes with their roles, health and replication lag.
 #[derive(Debug, clap::Args)]
 pub(crate) struct StatusArgs {
+    /// Instead, print one line for the cluster of each client config file, worst first. A directory stands for its
+    /// client.toml. The exit code is 1 unless every cluster is healthy, apart from warnings.
+    #[arg(value_name = "FILE", conflicts_with_all = ["addr", "certs", "wait"])]
+    files: Vec<PathBuf>,
     #[command(flatten)]
-    pub(crate) at: NodeAddressArgs,
+    pub(crate) at: Option<NodeAddressArgs>,
     /// Print the status as one line of JSON. The fields are stable, so scripts can rely on them.
     #[arg(long)]
     pub(crate) json: bool,
@@ -29,28 +35,22 @@ pub(crate) struct StatusArgs {
 }
 
 pub(crate) async fn run(args: StatusArgs) -> anyhow::Result<()> {
+    let output = OutputArgs { json: args.json };
+    let fleet = async || FleetReport::fetch(&args.files).await;
+    if args.watch {
+        let render = async || match &args.at {
+            Some(at) => output.render(&fetch(at).await?, render_status),
+            None => output.render(&fleet().await, FleetReport::format),
+        };
+        return print_repeatedly(args.json, render).await;
+    }
+    let Some(at) = &args.at else {
+        let report = fleet().await;
+        output.print(&report, FleetReport::format)?;
+        return report.ensure_healthy();
+    };
     if let Some(timeout) = args.wait {
-        wait::until_healthy(&args.at, timeout).await?;
+        wait::until_healthy(at, timeout).await?;
     }
-    loop {
-        let text = match fetch(&args.at).await {
-            Ok(status) if args.json => serde_json::to_string(&status)? + "\n",
-            Ok(status) => render_status(&status),
-            // In watch mode, keep polling until the node is reachable again.
-            Err(error) if args.watch => {
-                eprintln!("quorate: {error:#}");
-                String::new()
-            }
-            Err(error) => return Err(error),
-        };
-        let clear_screen = match args.watch && !args.json && std::io::stdout().is_terminal() {
-            true => "\x1b[2J\x1b[H",
-            false => "",
-        };
-        let has_reader = write_stdout(format_args!("{clear_screen}{text}"))?;
-        if !args.watch || !has_reader {
-            return Ok(());
-        }
-        tokio::time::sleep(WATCH_INTERVAL).await;
-    }
+    output.print(&fetch(at).await?, render_status)
 }

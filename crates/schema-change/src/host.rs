@@ -48,6 +48,9 @@ pub trait SchemaChangeHost: Send + Sync {
     /// Shows the running change, or the one that ended last, in the status.
     fn publish_progress(&self, change: Option<SchemaChangeProgress>);
 
+    /// Shows in the status that a client's change of `table` waits for another. The client's proxy repeats its request.
+    fn on_queued(&self, table: String);
+
     /// Ends `epoch`, because clients could violate foreign keys until a promotion has settled the cutover.
     async fn on_cutover_interrupted(&self, epoch: Epoch);
 }

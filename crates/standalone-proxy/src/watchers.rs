@@ -11,7 +11,10 @@ use quorate_net::Endpoint;
 use quorate_proxy::{ProxyPortService, StoredPrograms};
 use quorate_types::NodeId;
 use quorate_types::release::unsupported_peer_reason;
-use quorate_wire::v1::{CancelledRequest, ProxyHoldReply, ProxyUpdate, ProxyView};
+use quorate_wire::v1::{
+    CancelledRequest, ProxyHoldReply, ProxySessionsReport, ProxySessionsRequest, ProxyUpdate,
+    ProxyView,
+};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -24,6 +27,8 @@ use crate::link::{NodeClient, NodeLink};
 /// A node sends four updates in this time.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(2);
 const RECONNECT_DELAY: Duration = Duration::from_millis(250);
+/// A node accepts messages of up to 256 KiB.
+const CONNECTIONS_PER_REPORT: usize = 2000;
 /// Each line has the ID and the address of a node.
 const MEMBERS_FILE: &str = "members.txt";
 
@@ -234,6 +239,35 @@ async fn network_address(
     }
 }
 
+/// Sends `node` the connections to its server, without delaying the stream.
+fn report_sessions(
+    cluster: &RemoteCluster,
+    node: NodeId,
+    request: ProxySessionsRequest,
+    mut client: NodeClient,
+) {
+    let mut connections = Vec::new();
+    match (cluster.ports.get(), request.cancel) {
+        (Some(ports), Some(command)) => ports.cancel(command.into()),
+        (Some(ports), None) => connections = ports.connections(),
+        (None, _) => {}
+    }
+    connections.retain(|one| one.node == node.0);
+    tokio::spawn(timeout(SILENCE_TIMEOUT, async move {
+        loop {
+            let report = ProxySessionsReport {
+                request_id: request.id,
+                connections: connections
+                    .split_off(connections.len().saturating_sub(CONNECTIONS_PER_REPORT)),
+                has_more: !connections.is_empty(),
+            };
+            if client.report_sessions(report).await.is_err() || connections.is_empty() {
+                return;
+            }
+        }
+    }));
+}
+
 /// Connects to a node, and applies its updates until that fails.
 async fn receive(
     cluster: &Arc<RemoteCluster>,
@@ -248,7 +282,10 @@ async fn receive(
     )
     .await??;
     cluster.links.send_modify(|links| {
-        drop(links.insert(node, Arc::new(NodeLink::new(address.clone(), client))))
+        drop(links.insert(
+            node,
+            Arc::new(NodeLink::new(address.clone(), client.clone())),
+        ))
     });
     let (mut programs, mut last_view) = (Arc::new(StoredPrograms::unlisted()), None);
     let mut reply = std::pin::pin!(Fuse::terminated());
@@ -287,6 +324,9 @@ async fn receive(
         let report = Some(cluster.own_report());
         replies
             .send_if_modified(|reply| std::mem::replace(&mut reply.report, report) != reply.report);
+        if let Some(request) = update.sessions {
+            report_sessions(cluster, node, request, client.clone());
+        }
         if let Some(request) = update.hold {
             let held = cluster
                 .ports

@@ -74,6 +74,7 @@ pub fn status_reply(node: NodeId, view: &ClusterView) -> v1::StatusReply {
     v1::StatusReply {
         last_failover: None,
         last_outage: None,
+        name: String::new(),
         proxies: Vec::new(),
         node: node.0,
         cluster_id: view.cluster.map(|id| id.0),
@@ -128,6 +129,7 @@ pub fn cluster_view(reply: v1::StatusReply) -> Result<ClusterView, DecodeError> 
 impl From<&NodeStatusReport> for v1::NodeStatusReply {
     fn from(report: &NodeStatusReport) -> Self {
         Self {
+            dashboard: None,
             cluster_id: report.cluster.map(|id| id.0),
             node: Some(node_to_wire(report.node, &report.view, report.raft)),
             incarnation: report.incarnation.0,

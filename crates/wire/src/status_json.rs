@@ -59,6 +59,9 @@ pub struct StatusJson {
     /// The listen addresses of the responding node's application ports, by config key. Only over HTTP.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub ports: BTreeMap<String, String>,
+    /// The URLs of the dashboards of the reachable peers, by node id. Only over HTTP.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub dashboards: BTreeMap<u64, String>,
     /// The cluster name from this node's configuration. Omitted if none is set.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub name: String,
@@ -510,6 +513,7 @@ impl StatusJson {
             recent: Vec::new(),
             last_failover: None,
             last_outage: None,
+            dashboards: BTreeMap::new(),
             proxies: Vec::new(),
             ports: BTreeMap::new(),
             node: None,

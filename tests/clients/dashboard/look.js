@@ -1,7 +1,6 @@
 // Renders the dashboard's charts into a mock DOM, and prints their captions, time labels, line counts and legends as JSON.
 //
-// Arguments: the dashboard's HTML file, and the length of the simulated history in seconds. With `events` instead of
-// a length, it prints the event list for a failover that many other events follow.
+// Arguments: the dashboard's HTML file, and the length of the simulated history in seconds.
 "use strict";
 const html = require("fs").readFileSync(process.argv[2], "utf8");
 const script = html.split("<script>")[1].split("</script>")[0].replace(/^(pollStatus\(|setInterval\(|addEventListener\().*$/gm, "");
@@ -24,14 +23,6 @@ global.document = {
   createElement: tag => new Element(tag),
   createElementNS: (_, tag) => new Element(tag),
 };
-
-if (process.argv[3] === "events") {
-  const notes = (count, what) => Array.from({ length: count }, (_, i) => ({ at_ms: i, kind: "note", what: what(i) }));
-  const events = [{ at_ms: 0, kind: "failover", what: "failover" }, ...notes(200, i => "note " + i), ...notes(300, () => "again")];
-  const list = new Function("events", script + "history = { events }; return listedEvents();")(events);
-  console.log(JSON.stringify([list[0], list.at(-1)].map(event => [event.what, event.count ?? 1])));
-  process.exit();
-}
 
 const NOW = Date.UTC(2026, 0, 2, 12, 0, 5), SECONDS = Number(process.argv[3]);
 const sample = at_ms => ({ at_ms, transactions_per_s: 50, commit_us: 1900, lag_ms: { 1: 0, 2: 300 } });

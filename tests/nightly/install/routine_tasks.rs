@@ -110,16 +110,16 @@ async fn replace_and_add_nodes(operator: &mut Operator) {
     let replacement = steps(REPLACE, "New address");
     // The first command can be repeated.
     operator.follow(&replacement[..1]).await;
-    operator.follow(&replacement[..3]).await;
+    operator.follow(&replacement[..2]).await;
     operator.network.run_on(
         HOSTS[3],
-        "sudo -u mysql timeout 60 quorate node --bootstrap 2>&1 | grep join_only",
+        "sudo quorate install node-4 --no-start && sudo -u mysql timeout 60 quorate node --bootstrap 2>&1 | grep join_only",
     );
-    operator.follow(&replacement[3..]).await;
+    operator.follow(&replacement[2..]).await;
     operator.follow(&steps(REPLACE, "Verify")).await;
 
     let addition = steps(&MEMBERSHIP.replace('4', "5"), "Add a node");
-    assert_eq!((replacement.len(), addition.len()), (4, 4));
+    assert_eq!((replacement.len(), addition.len()), (3, 3));
     operator.follow(&addition).await;
     operator.follow(&steps(MEMBERSHIP, "Verify")).await;
     operator.follow(&steps(MEMBERSHIP, "Remove a node")).await;

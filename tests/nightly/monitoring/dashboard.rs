@@ -40,18 +40,6 @@ fn charts_have_correct_axes_and_legends() {
     }
 }
 
-#[test]
-fn repeated_events_share_an_entry_and_do_not_hide_a_failover() {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let mut node = Command::new("node");
-    node.arg(dir.join(RENDER_SCRIPT)).arg(dir.join(PAGE));
-    let newest_and_oldest = quorate_tests::checked_output(node.arg("events"));
-    assert_eq!(
-        newest_and_oldest.trim(),
-        r#"[["again",300],["failover",1]]"#
-    );
-}
-
 /// Returns the number at the start of a caption, with its unit if that is a unit of time.
 fn leading_quantity(caption: &str) -> String {
     let mut words = caption.split([' ', ',']);

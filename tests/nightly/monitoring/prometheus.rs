@@ -21,6 +21,7 @@ const RULES: &str = include_str!("../../../docs/monitoring/alerts.yml");
 const RULES_TEST: &str = include_str!("../../clients/prometheus/alerts_test.yml");
 const SLOW_RULES_TEST: &str = include_str!("../../clients/prometheus/slow_alerts_test.yml");
 const DASHBOARD: &str = include_str!("../../../docs/monitoring/grafana.json");
+const OVERVIEW: &str = include_str!("../../../docs/monitoring/grafana-overview.json");
 /// The Python package with the types that Grafana generates from its dashboard schema.
 const GRAFANA_TYPES: &str = "grafana-foundation-sdk==1769699998!10.1.0";
 /// A script that prints the dashboard keys that Grafana's types drop or change in a round trip.
@@ -196,13 +197,18 @@ async fn grafana_accepts_the_dashboard() {
     let dir = Cluster::test_dir("monitoring-schema");
     std::fs::create_dir_all(&dir).expect("create the test directory");
     let file = dir.join("dashboard.json");
-    std::fs::write(&file, DASHBOARD).expect("write a file");
     let python = python_with("grafana", &[GRAFANA_TYPES], "grafana_foundation_sdk").await;
-    let unknown = run(Command::new(python)
-        .args(["-c", UNKNOWN_KEYS_SCRIPT])
-        .arg(&file));
-    // This key is defined by the Prometheus data source, not by the dashboard schema.
-    assert_eq!(unknown.trim(), "dashboard.annotations.list.titleFormat");
+    // That key is defined by the Prometheus data source, not by the dashboard schema.
+    for (text, expected) in [
+        (DASHBOARD, "dashboard.annotations.list.titleFormat"),
+        (OVERVIEW, ""),
+    ] {
+        std::fs::write(&file, text).expect("write a file");
+        let unknown = run(Command::new(&python)
+            .args(["-c", UNKNOWN_KEYS_SCRIPT])
+            .arg(&file));
+        assert_eq!(unknown.trim(), expected);
+    }
     std::fs::remove_dir_all(dir).expect("remove the test directory");
 }
 
@@ -221,6 +227,9 @@ async fn alerts_fire_for_a_killed_primary() {
 
     let dashboard: Value = serde_json::from_str(DASHBOARD).expect("parse the dashboard");
     let mut queries = dashboard_queries(&dashboard);
+    queries.extend(dashboard_queries(
+        &serde_json::from_str(OVERVIEW).expect("parse the overview"),
+    ));
     assert!(queries.len() > 15, "{queries:?}");
     // These nodes have no certificates.
     queries.retain(|query| !query.contains("certificate"));

@@ -6,6 +6,7 @@ mod finishing;
 mod late_refusal;
 mod numbering;
 mod optimize;
+mod queue;
 mod standalone;
 mod statements;
 mod timestamps;

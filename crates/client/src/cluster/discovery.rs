@@ -234,6 +234,13 @@ impl ClusterDiscoverySources {
 }
 
 impl FoundCluster {
+    /// Returns the cluster of a client config file, or of the `client.toml` in a directory. The environment is ignored,
+    /// because it may describe another cluster.
+    pub fn from_client_config(path: &Path) -> anyhow::Result<Self> {
+        let in_dir = path.is_dir().then(|| path.join("client.toml"));
+        ClusterDiscoverySources::default().read_client_config(in_dir.as_deref().unwrap_or(path))
+    }
+
     /// Returns the cluster of the node with the config file `file`: that node and then its peers,
     /// with the node's certificate.
     pub fn from_node_config(file: PathBuf) -> anyhow::Result<Self> {

@@ -11,6 +11,8 @@ use tokio::time::timeout;
 /// greeting first.
 const PROBE_REQUEST: &[u8] = b"GET / HTTP/1.1\r\nHost: quorate\r\nConnection: close\r\n\r\n";
 pub(crate) const NO_TLS: &str = "the port does not use TLS: omit --certs";
+const CERTIFICATE_REFUSED: &str = "the node refused the client certificate, which has expired or is from a former CA: \
+    issue a new one with `quorate certs`";
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The protocol that a port speaks, detected from the first bytes that it sends.
@@ -55,14 +57,19 @@ pub(crate) async fn diagnose_port(
             Err(_) => return None,
         };
     }
+    let mut first_bytes = [0; 5];
     let probe = async {
-        let mut first_bytes = [0; 5];
-        io.write_all(PROBE_REQUEST).await.ok()?;
-        io.flush().await.ok()?;
-        io.read_exact(&mut first_bytes).await.ok()?;
-        PortProtocol::detect(&first_bytes)
+        // A server that has refused the certificate has closed the connection, but its alert is still readable.
+        let _ = io.write_all(PROBE_REQUEST).await;
+        let _ = io.flush().await;
+        io.read_exact(&mut first_bytes).await
     };
-    Some(match timeout(PROBE_TIMEOUT, probe).await.ok()?? {
+    // In TLS 1.3, a client learns only after the handshake that its certificate was refused.
+    if let Err(error) = timeout(PROBE_TIMEOUT, probe).await.ok()? {
+        let is_alert = tls.is_some() && error.kind() == std::io::ErrorKind::InvalidData;
+        return is_alert.then_some(CERTIFICATE_REFUSED);
+    }
+    Some(match PortProtocol::detect(&first_bytes)? {
         PortProtocol::Tls => {
             "the port requires a TLS client certificate: pass --certs DIR, with a directory \
              created by `quorate certs`"

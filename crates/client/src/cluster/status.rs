@@ -20,13 +20,13 @@ pub async fn fetch(address: &NodeAddressArgs) -> anyhow::Result<StatusJson> {
         })
         .await?;
         let (responder_id, last_failover) = (reply.node, reply.last_failover.clone());
-        let last_outage = reply.last_outage.clone();
+        let (last_outage, name) = (reply.last_outage.clone(), reply.name.clone());
         let proxies = reply.proxies.iter().cloned().map(Into::into).collect();
         let view = quorate_wire::cluster_view(reply).with_context(|| {
             format!("failed to decode the status response from {}", address.addr)
         })?;
         let mut status = StatusJson::from_view(&view);
-        status.proxies = proxies;
+        (status.proxies, status.name) = (proxies, name);
         status.last_failover = last_failover.map(Into::into);
         status.last_outage = last_outage.map(Into::into);
         status.node = view.cluster.map(|_| responder_id);

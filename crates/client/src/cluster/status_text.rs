@@ -27,11 +27,15 @@ pub fn render_status(status: &StatusJson) -> String {
     } else {
         &status.cluster
     };
+    let name = match status.name.as_str() {
+        "" => String::new(),
+        name => format!(" ({name})"),
+    };
     let epoch = status.epoch.as_deref().unwrap_or("none");
     // Writing to a String cannot fail.
     let _ = writeln!(
         text,
-        "cluster {cluster}   primary: {}   leader: {}   term {}   epoch {epoch}   committed {}",
+        "cluster {cluster}{name}   primary: {}   leader: {}   term {}   epoch {epoch}   committed {}",
         describe_holder(status.primary, |node| node.role == "primary"),
         describe_holder(status.leader, |node| node.role != "down"),
         status.term,

@@ -18,7 +18,7 @@ pub async fn until_healthy(at: &NodeAddressArgs, timeout: Duration) -> anyhow::R
     let deadline = Instant::now() + timeout;
     loop {
         let reason = match fetch(at).await {
-            Ok(status) => match unhealthy_reason(&status).or_else(|| pending_repair(&status)) {
+            Ok(status) => match degradation(&status) {
                 None => return Ok(()),
                 Some(reason) => reason,
             },
@@ -29,6 +29,11 @@ pub async fn until_healthy(at: &NodeAddressArgs, timeout: Duration) -> anyhow::R
         }
         sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Returns the reason why the cluster is not fully healthy, including a replica whose data differs.
+pub fn degradation(status: &StatusJson) -> Option<String> {
+    unhealthy_reason(status).or_else(|| pending_repair(status))
 }
 
 fn pending_repair(status: &StatusJson) -> Option<String> {

@@ -14,6 +14,20 @@ pub struct OutputArgs {
 }
 
 impl OutputArgs {
+    /// Returns the text that [`Self::print`] would print.
+    pub fn render<T: Serialize>(
+        self,
+        report: &T,
+        format_text: impl FnOnce(&T) -> String,
+    ) -> anyhow::Result<String> {
+        Ok(match self.json {
+            true => {
+                serde_json::to_string(report).context("failed to encode the result as JSON")? + "\n"
+            }
+            false => format_text(report),
+        })
+    }
+
     /// Prints a command's result to standard output, as JSON or as the text that `format_text`
     /// builds from it. The text must end with a newline.
     pub fn print<T: Serialize>(
@@ -21,11 +35,7 @@ impl OutputArgs {
         report: &T,
         format_text: impl FnOnce(&T) -> String,
     ) -> anyhow::Result<()> {
-        let text = if self.json {
-            serde_json::to_string(report).context("failed to encode the result as JSON")? + "\n"
-        } else {
-            format_text(report)
-        };
+        let text = self.render(report, format_text)?;
         let written = write_stdout(format_args!("{text}")).map(drop);
         written.context("failed to write to standard output")
     }

@@ -51,7 +51,7 @@ pub fn elapsed_ms(started: Instant) -> u64 {
 }
 
 /// Formats a duration in at most two units, such as "45 s" or "2 h 5 min", rounding down.
-pub(crate) fn format_duration(duration: Duration) -> String {
+pub fn format_duration(duration: Duration) -> String {
     let seconds = duration.as_secs();
     let (minutes, hours) = (seconds / 60, seconds / 3600);
     let (major, major_unit, minor, minor_unit) = match seconds {

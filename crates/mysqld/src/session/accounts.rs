@@ -6,6 +6,7 @@ use std::io;
 use quorate_types::Secret;
 
 use crate::install::version::Version;
+pub use crate::session::admin::CONTROL_USER;
 use crate::session::admin::{AdminSession, AdminSessionError, comma_list, quote};
 use crate::session::password_hash::{self, HashFormat};
 
@@ -20,8 +21,6 @@ pub struct InternalAccountPasswords {
     pub feed: Secret,
 }
 
-/// The MySQL user with which the node administers its server.
-pub const CONTROL_USER: &str = "quorate";
 /// The MySQL user with which capture reads the primary's binlog as a semi-sync replica.
 pub const CAPTURE_USER: &str = "quorate_capture";
 /// The MySQL user with which another node's server clones this one. It has only the privileges that

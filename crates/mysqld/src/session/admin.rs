@@ -16,6 +16,9 @@ use crate::install::version::{Version, VersionError};
 use crate::settings::rules::{COMMIT_SAFETY, SEMI_SYNC, TRANSACTION_BYTES_MAX};
 use crate::settings::{SettingViolation, validate_variables};
 
+/// The MySQL user with which the node administers its server.
+pub const CONTROL_USER: &str = "quorate";
+
 /// The statement that initializes every admin session. It overrides the global defaults, which
 /// operators may tune for their applications, so that no value can break the node's SQL. In
 /// particular, [`quote`] relies on backslash escapes, and an idle session must not time out.
@@ -25,6 +28,8 @@ const SESSION_INIT_SQL: &str = "SET NAMES utf8mb4, SESSION sql_mode='', SESSION 
     SESSION group_concat_max_len=1048576, SESSION completion_type='NO_CHAIN', \
     SESSION transaction_isolation='REPEATABLE-READ', SESSION transaction_read_only=0, \
     SESSION lc_messages='en_US'";
+/// Keeps the node's polling out of the slow log. It needs a privilege that other accounts may not have.
+const NO_SLOW_LOG_SQL: &str = ", SESSION min_examined_row_limit=18446744073709551615";
 
 /// An error in opening or using an administrative session with mysqld.
 #[derive(Debug, thiserror::Error)]
@@ -164,9 +169,9 @@ impl AdminSession {
             connection,
             trx_query_count: 0,
         };
-        session
-            .run("initialize the admin session", SESSION_INIT_SQL)
-            .await?;
+        let mut sql = SESSION_INIT_SQL.to_owned();
+        sql.extend((options.user == CONTROL_USER).then_some(NO_SLOW_LOG_SQL));
+        session.run("initialize the admin session", &sql).await?;
         Ok(session)
     }
 

@@ -152,7 +152,7 @@ impl AdminSession {
     }
 
     /// Kills the running statement of session `id`, but not the session. Succeeds if the session no
-    /// longer exists. Not for a client's session, which may have sent further commands.
+    /// longer exists. A client may have sent further commands, so only a user may decide this for its session.
     pub async fn kill_query(&mut self, id: u64) -> Result<(), AdminSessionError> {
         self.kill("kill a running statement", &format!("KILL QUERY {id}"))
             .await

@@ -28,6 +28,7 @@ use crate::api::backup::BackupService;
 use crate::api::export::{BinlogExporter, ExportStreamItem};
 use crate::api::installation::{self, InstallationStream};
 use crate::api::server_check::check_server;
+use crate::api::sessions::SessionsService;
 use crate::api::statements::StatementsService;
 use crate::api::template;
 use crate::api::{keep_data, restart, settings};
@@ -76,6 +77,7 @@ pub(crate) struct MysqldRequestHandlers {
     pub(crate) tables: ConsistencyChecker,
     pub(crate) server_validator: LocalErrantGtidHandler,
     pub(crate) statements: StatementsService,
+    pub(crate) sessions: SessionsService,
     pub(crate) alter: AlterTableHandler,
     pub(crate) follow: FollowHandler,
 }
@@ -141,6 +143,7 @@ impl Admin for AdminService {
         let view = self.context.cluster_view();
         let mut reply = quorate_wire::status_reply(self.context.node(), &view);
         reply.proxies = FeatureState::of(&self.context).proxies.list().collect();
+        reply.name = self.context.config.cluster_name.clone().unwrap_or_default();
         let history = self.context.recent.history();
         reply.last_failover = history.last_of_kind(HistoryEventKind::Failover);
         reply.last_outage = history.last_of_kind(HistoryEventKind::Outage);

@@ -13,6 +13,7 @@ use quorate_wire::v1::interruptions_server::InterruptionsServer;
 use quorate_wire::v1::outcomes_server::OutcomesServer;
 use quorate_wire::v1::passwords_server::PasswordsServer;
 use quorate_wire::v1::reads_server::ReadsServer;
+use quorate_wire::v1::sessions_server::SessionsServer;
 use quorate_wire::v1::statements_server::StatementsServer;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::error::TrySendError;
@@ -71,6 +72,7 @@ impl GrpcServer {
             proxy: admin.proxy.clone(),
         });
         let routes = Routes::new(raft_service)
+            .add_service(SessionsServer::new(admin.handlers.sessions.clone()))
             .add_service(AdminServer::new(admin))
             .add_service(backup)
             .add_service(catalog)

@@ -8,6 +8,8 @@ use std::sync::Arc;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeGaugeValue, NoLabelSet};
 use prometheus_client::metrics::MetricType;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
 use quorate_net::{ApplicationPortTls, ClusterTls};
 use quorate_proxy::ClusterWatch;
@@ -33,6 +35,16 @@ struct ClusterStatusCollector {
 pub(crate) fn register_status(context: &NodeContext, registry: &mut Registry) {
     let tls = context.tls.as_ref();
     let port_tls = context.frontend.tls.as_ref();
+    let name = context.config.cluster_name.clone().unwrap_or_default();
+    // The encoder does not escape the values of labels.
+    let name = name.replace(|c: char| c.is_control() || "\"\\".contains(c), "_");
+    let info = Family::<[(&str, String); 1], Gauge>::default();
+    info.get_or_create(&[("name", name)]).set(1);
+    registry.register(
+        "quorate_cluster_info",
+        "Always 1. The label has the node's `cluster_name`",
+        info,
+    );
     registry.register_collector(Box::new(ClusterStatusCollector {
         node: context.node(),
         view: context.serving.view(),

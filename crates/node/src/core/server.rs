@@ -33,6 +33,7 @@ use quorate_mysqld::{
     SharedSettings,
 };
 use quorate_net::{Endpoint, Net};
+use quorate_proxy::SessionOrigin;
 use quorate_replication::{ApplierWorkarounds, LocalFeedPace};
 use tokio::sync::{Mutex, watch};
 
@@ -217,6 +218,9 @@ pub(crate) trait ServerHandle: Send + Sync {
     /// Returns the system time zone of the running mysqld.
     fn time_zone(&self) -> Option<String>;
 
+    /// Returns where the gate's sessions come from, by connection id. Some may have ended.
+    fn gate_sessions(&self) -> BTreeMap<u64, SessionOrigin>;
+
     /// Subscribes to the reasons against client writes.
     fn watch_write_state(&self) -> watch::Receiver<WriteState>;
 }
@@ -225,6 +229,10 @@ pub(crate) trait ServerHandle: Send + Sync {
 impl<N: Net, H: Host> ServerHandle for ManagedServer<N, H> {
     async fn open_session(&self) -> Result<AdminSession, ServerAccessError> {
         self.session().await
+    }
+
+    fn gate_sessions(&self) -> BTreeMap<u64, SessionOrigin> {
+        self.client_sessions.gate_sessions.lock().clone()
     }
 
     fn is_running(&self) -> bool {

@@ -26,6 +26,8 @@ pub(crate) struct ReportedState {
     pub(crate) checks: Option<ConsistencyChecksSnapshot>,
     pub(crate) late: Option<TablesToVerifyAfterCatchUp>,
     pub(crate) marks: Option<DataMarks>,
+    /// The URL of its dashboard.
+    pub(crate) dashboard: Option<String>,
 }
 
 impl ReportedState {
@@ -33,6 +35,7 @@ impl ReportedState {
     pub(crate) fn write_to(self, reply: &mut NodeStatusReply) {
         reply.late_values = self.late.map(protobuf::encode_late_values);
         reply.data_marks = self.marks;
+        reply.dashboard = self.dashboard;
         // A node without shared settings has not learned the cluster's state yet.
         if reply
             .node
@@ -59,6 +62,7 @@ impl ReportedState {
             checks,
             late,
             marks: reply.data_marks.take(),
+            dashboard: reply.dashboard.take(),
         }
     }
 }

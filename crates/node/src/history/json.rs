@@ -154,7 +154,7 @@ impl From<HistoryEvent> for HistoryEntry {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum HistoryEventKind {
-    /// This node started. Events between its previous record and this one were not observed.
+    /// This node started, or was suspended. It observed nothing between its previous record and its next one.
     Start,
     /// The role or the health of a node changed.
     Role,

@@ -57,6 +57,22 @@ fn find_cause(view: &ClusterView, period: &HistoryEvent) -> Option<String> {
     find_problem(last, view.nodes.get(&last)?)
 }
 
+/// Returns whether `outage` says no more than `failover`, which was merely slow.
+pub(super) fn repeats_failover(outage: &HistoryEvent, failover: &HistoryEvent) -> bool {
+    const TOLERANCE_MS: u64 = 2000;
+    let cause = outage.cause.as_deref().unwrap_or_default();
+    (outage.kind, failover.kind) == (HistoryEventKind::Outage, HistoryEventKind::Failover)
+        && !outage.is_estimated
+        && !cause.starts_with(NO_MAJORITY)
+        && outage
+            .write_pause_ms
+            .zip(failover.write_pause_ms)
+            .is_some_and(|(own, other)| {
+                own.abs_diff(other) <= TOLERANCE_MS
+                    && outage.at_ms.saturating_add(own).abs_diff(failover.at_ms) <= TOLERANCE_MS
+            })
+}
+
 impl NoPrimaryPeriods {
     /// Starts with a period that began when an earlier process last saw a primary.
     pub(crate) fn open(history_file: Option<&Path>) -> Self {

@@ -11,8 +11,8 @@ use quorate_wire::status_json::RecentEvent;
 use tokio::time::Instant;
 
 use crate::clock::Clock;
-use crate::history::json::{HistoryEvent, HistoryEventKind};
-use crate::history::no_primary::NoPrimaryPeriods;
+use crate::history::json::{HistoryEvent, HistoryEventKind, HistoryJson};
+use crate::history::no_primary::{NoPrimaryPeriods, repeats_failover};
 use crate::history::{MetricAndEventHistory, push_bounded};
 
 /// The number of recent events in the status. The history retains more.
@@ -113,6 +113,19 @@ impl EventRecorder {
             .iter()
             .filter(|request| request.at_ms >= since);
         unexpired.cloned().collect()
+    }
+
+    /// Returns the history as the dashboard and `quorate history` list it: with an ongoing outage, and with one event for a
+    /// slow failover.
+    pub(crate) fn listed_history(&self, own: NodeId) -> HistoryJson {
+        let mut history = self.history.json(self.clock.wall_ms());
+        let mut failovers = history.events.clone();
+        failovers.retain(|event| event.kind == HistoryEventKind::Failover);
+        let events = &mut history.events;
+        events.retain(|event| !failovers.iter().any(|it| repeats_failover(event, it)));
+        events.extend(self.no_primary.ongoing(own, history.now_ms));
+        events.sort_by_key(|event| event.at_ms);
+        history
     }
 
     pub(crate) fn history(&self) -> &MetricAndEventHistory {

@@ -14,6 +14,9 @@ use crate::history::outage::serving_primary;
 /// that have not reported yet after a start.
 const DEBOUNCE_PERIOD: Duration = Duration::from_secs(2);
 
+/// Views arrive several times a second, so the process did not run during a longer interval.
+const GAP_MIN: Duration = Duration::from_secs(3);
+
 /// A value whose changes are reported only once it has been stable for [`DEBOUNCE_PERIOD`].
 #[derive(Default)]
 struct DebouncedValue<T> {
@@ -53,6 +56,7 @@ pub(crate) struct EventTimeline {
     is_learner: BTreeMap<NodeId, DebouncedValue<bool>>,
     /// Whether this node has a warning, by kind.
     warnings: BTreeMap<String, DebouncedValue<bool>>,
+    observed_at: Option<Instant>,
 }
 
 /// A failover or a switchover.
@@ -73,6 +77,18 @@ fn event(kind: HistoryEventKind, node: NodeId, text: String) -> HistoryEvent {
 }
 
 impl EventTimeline {
+    /// Returns an event if this node has not run for a while. All roles are then reported again, as after a start.
+    pub(crate) fn observe_gap(&mut self, own: NodeId, now: Instant) -> Option<TimedEvent> {
+        let last = self.observed_at.replace(now);
+        let last = last.filter(|last| now - *last >= GAP_MIN)?;
+        self.nodes.clear();
+        let text = format!(
+            "node {own} was suspended or stalled for {} s",
+            (now - last).as_secs()
+        );
+        Some((event(HistoryEventKind::Start, own, text), last))
+    }
+
     /// Returns the events that `view` and `members` give rise to. `switchover_epochs` lists the epochs
     /// whose primaries announced a planned switchover.
     pub(crate) fn observe(

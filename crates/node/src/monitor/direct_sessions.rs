@@ -41,8 +41,8 @@ impl<N: Net, H: Host> PeriodicCheck<N, H> for DirectSessionCheck {
         let sessions = session.idle_application_users().await?;
         let traffic = session.socket_traffic().await?;
         let mut own = clients.gate_sessions.lock();
-        own.retain(|id| sessions.contains_key(id) || !earlier.contains(id));
-        let direct = sessions.into_iter().filter(|(id, _)| !own.contains(id));
+        own.retain(|id, _| sessions.contains_key(id) || !earlier.contains_key(id));
+        let direct = sessions.into_iter().filter(|(id, _)| !own.contains_key(id));
         let users = direct.filter_map(|(_, user)| user);
         self.last_seen.extend(users.map(|user| (user, now)));
         drop(own);

@@ -22,8 +22,8 @@ use quorate_wire::v1::{
     CommitsReply, CommitsRequest, EffectsReply, EffectsRequest, HasSnapshotReply,
     HasSnapshotRequest, IdentifyPasswordReply, IdentifyPasswordRequest, LastExitReply,
     LastExitRequest, LocalNamesReply, LocalNamesRequest, Nothing, ProxyAccountReply,
-    ProxyAccountRequest, ProxyHoldReply, ProxyUpdate, ProxyView, ShownReply, ShownRequest,
-    commits_reply, effects_reply,
+    ProxyAccountRequest, ProxyHoldReply, ProxySessionsReport, ProxyUpdate, ProxyView, ShownReply,
+    ShownRequest, commits_reply, effects_reply,
 };
 use tokio::sync::{Semaphore, watch};
 use tonic::{Request, Response, Status, Streaming};
@@ -33,6 +33,7 @@ use super::schema_changes::ProxySchemaChanges;
 use super::tickets::TicketKey;
 use super::updates;
 use crate::core::context::NodeContext;
+use crate::feature_state::FeatureState;
 use crate::fresh_reads::local_names;
 use crate::interruptions::NodeInterruptions;
 use crate::outcome::is_epoch_over;
@@ -172,6 +173,16 @@ impl Proxies for ProxiesService {
         let changes = self.schema_changes.clone();
         let reply = async move { changes.run_step(request.into_inner()).await };
         Ok(Response::new(stream::once(reply).boxed()))
+    }
+
+    async fn report_sessions(&self, request: Request<ProxySessionsReport>) -> RpcResult<Nothing> {
+        let address = CallerIdentity::from_request(&request).address();
+        let proxies = &FeatureState::of(&self.context).proxies;
+        let stored = proxies
+            .on_sessions_report(address, request.into_inner())
+            .await;
+        stored.ok_or_else(|| Status::not_found("the request has ended"))?;
+        Ok(Response::new(Nothing {}))
     }
 
     async fn watch(

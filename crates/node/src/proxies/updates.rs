@@ -13,7 +13,7 @@ use quorate_types::{ClusterView, NodeId, NodeView, ReadFreshness};
 use quorate_wire::v1::{ProxyHoldReply, ProxyUpdate, ProxyView, Role, proxy_view};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
-use tokio_stream::wrappers::WatchStream;
+use tokio_stream::wrappers::{ReceiverStream, WatchStream};
 use tonic::{Status, Streaming};
 
 use crate::core::context::NodeContext;
@@ -143,7 +143,11 @@ pub(super) fn stream(
             ..ProxyUpdate::default()
         }))
     });
-    let listed = FeatureState::of(context).proxies.add(address);
+    let (listed, requests) = FeatureState::of(context).proxies.add(address);
+    let sessions = ReceiverStream::new(requests).map(|request| ProxyUpdate {
+        sessions: Some(request),
+        ..ProxyUpdate::default()
+    });
     // Every supported proxy reports its version in response to the first update.
     let receive = async move {
         let mut replies = replies;
@@ -164,8 +168,10 @@ pub(super) fn stream(
             .is_none()
             .then(|| Err(Status::failed_precondition(reason)))
     });
-    let updates =
-        stream::iter([first]).chain(stream::select(programs, stream::select(views, holds)));
+    let updates = stream::iter([first]).chain(stream::select(
+        stream::select(programs, sessions),
+        stream::select(views, holds),
+    ));
     let items = stream::select(
         updates.map(|update| Some(Ok(update))),
         stream::once(refusal),

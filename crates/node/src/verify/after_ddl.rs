@@ -12,6 +12,7 @@
 
 mod schedule;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::OptionFuture;
@@ -113,7 +114,16 @@ impl ConsistencyChecker {
             compared: nodes.iter().copied().collect(),
             ..ReplicaComparisonSummary::default()
         };
-        for table in &self.without_ignored(tables) {
+        let (tables, started) = (self.without_ignored(tables), Instant::now());
+        for (number, table) in (1..).zip(&tables) {
+            let name = table.name.to_string().replace(char::is_control, "?");
+            let text = format!(
+                "comparing {name} with the replicas (table {number} of {})",
+                tables.len()
+            );
+            let progress = Arc::new((started, text));
+            let shown = &FeatureState::of(&self.context).suspect_check;
+            shown.send_replace(Arc::downgrade(&progress));
             self.compare_suspect(table, nodes, lock, &mut summary)
                 .await?;
         }

@@ -218,7 +218,10 @@ impl ClusterViewBuilder {
         if let Some(sample) = live.observe(view, now) {
             recent.history().add_live_sample(timed(sample));
         }
-        let members = context.members();
+        let (members, gap) = (
+            context.members(),
+            tracker.timeline.observe_gap(context.node(), now),
+        );
         let events = tracker
             .timeline
             .observe(view, &members, &recent.switchover_epochs(), now);
@@ -237,7 +240,7 @@ impl ClusterViewBuilder {
         {
             FeatureState::of(context).history_changed.notify_one();
         }
-        for (mut event, since) in events.into_iter().chain(warnings) {
+        for (mut event, since) in gap.into_iter().chain(events).chain(warnings) {
             FeatureState::of(context).history_changed.notify_one();
             if event.kind == HistoryEventKind::Failover {
                 context.metrics.failovers.inc();
@@ -459,6 +462,11 @@ impl StatusSource for ClusterViewBuilder {
         status.ports = ports
             .map(|(name, address)| (name.to_owned(), address.to_string()))
             .collect();
+        let peers = FeatureState::of(&self.context).peer_states.borrow().clone();
+        let urls = peers
+            .iter()
+            .filter_map(|(id, peer)| Some((id.0, peer.dashboard.clone()?)));
+        status.dashboards = urls.collect();
         let name = &self.context.config.cluster_name;
         status.name = name.clone().unwrap_or_default();
         status
@@ -466,7 +474,7 @@ impl StatusSource for ClusterViewBuilder {
 
     fn history(&self) -> HistoryJson {
         let context = &self.context;
-        context.recent.history().json(context.clock.wall_ms())
+        context.recent.listed_history(context.node())
     }
 
     fn live(&self) -> LiveSamplesJson {

@@ -185,6 +185,10 @@ impl LocalNodeStatusBuilder {
     fn healthy_message(&self, no_reads_reason: &str) -> String {
         match self.context.serving.is_stopping() {
             true => STOPPING_MESSAGE.to_owned(),
+            false if no_reads_reason.is_empty() => {
+                let check = FeatureState::of(&self.context).suspect_check_message();
+                self.with_warnings(&check.unwrap_or_default())
+            }
             false => self.with_warnings(no_reads_reason),
         }
     }
@@ -288,9 +292,21 @@ impl LocalNodeStatusBuilder {
             late: checks.late.clone(),
             checks: Some(checks),
             marks: Some(context.reported_marks()),
+            dashboard: dashboard_url(context),
         };
         UnencodedReport { report, state }
     }
+}
+
+/// Returns the address of this node's dashboard. A port on the network has the host by which the peers know this node.
+fn dashboard_url(context: &NodeContext) -> Option<String> {
+    let (http, grpc) = (&context.config.listen.http, &context.config.advertised.grpc);
+    let (port, grpc) = (http.port()?, grpc.to_string());
+    Some(match (http.is_local(), &context.tls) {
+        (false, Some(_)) => format!("https://{}:{port}/", grpc.rsplit_once(':')?.0),
+        (false, None) => format!("http://{}:{port}/", grpc.rsplit_once(':')?.0),
+        (true, _) => format!("http://{http}/"),
+    })
 }
 
 /// A status report in the form that is cheap to build and to compare.

@@ -68,7 +68,7 @@ async fn collect(context: &NodeContext) -> BTreeMap<NodeId, HistoryReply> {
 
 pub(crate) async fn reply(context: &NodeContext, request: HistoryRequest) -> HistoryReply {
     let (recent, own) = (&context.recent, context.node());
-    let (mut missing_nodes, mut ongoing) = (Vec::new(), None);
+    let mut missing_nodes = Vec::new();
     if request.asks_peers {
         let (replies, view) = (collect(context).await, context.cluster_view());
         let missing = view
@@ -76,7 +76,6 @@ pub(crate) async fn reply(context: &NodeContext, request: HistoryRequest) -> His
             .keys()
             .filter(|id| **id != own && !replies.contains_key(id));
         missing_nodes = missing.map(|id| id.0).collect();
-        ongoing = recent.no_primary.ongoing(own, context.clock.wall_ms());
     }
     // Other events have no identity by which a peer could recognize those that it has.
     let is_shared = |event: &HistoryEvent| {
@@ -86,10 +85,13 @@ pub(crate) async fn reply(context: &NodeContext, request: HistoryRequest) -> His
                 HistoryEventKind::Order | HistoryEventKind::Warning | HistoryEventKind::Outage
             )
     };
-    let events = recent.history().json(0).events.into_iter().chain(ongoing);
+    let history = match request.asks_peers {
+        true => recent.listed_history(own),
+        false => recent.history().json(0),
+    };
     HistoryReply {
         cluster_id: context.cluster.0,
-        events: events
+        events: (history.events.into_iter())
             .filter(|event| request.asks_peers || is_shared(event))
             .map(Into::into)
             .collect(),

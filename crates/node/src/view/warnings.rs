@@ -30,6 +30,7 @@ pub(super) fn current_warnings(context: &NodeContext) -> Vec<NodeWarning> {
             CloneFailed,
             latest.clone_warning.borrow().clone().filter(|_| is_cloning),
         ),
+        (SchemaChangeQueued, features.queued_changes.message()),
         (UnloggedWrite, unlogged.recent_finding()),
         (
             UnloggedWrite,

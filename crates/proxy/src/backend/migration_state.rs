@@ -20,6 +20,7 @@ use crate::session_directory::SessionDirectory;
 
 /// The lowest connection ID that the proxy assigns. Lower IDs are treated as mysqld's own.
 pub(crate) const FIRST_PROXY_SESSION_ID: u32 = 1 << 31;
+const SESSION_NUMBER_MASK: u32 = 0xff_ffff;
 
 /// How many idle sessions may migrate at the same time. The limit gives priority to sessions whose
 /// clients are waiting.
@@ -45,6 +46,16 @@ pub(crate) struct SharedSessionMigrationState {
     pub(super) last_id: AtomicU32,
 }
 
+fn first_session_id(node: NodeId) -> u32 {
+    FIRST_PROXY_SESSION_ID | (node.0 as u32 & 0x7f) << 24
+}
+
+/// Returns whether the proxy of `node`, which may be [`crate::STANDALONE`], assigns this session ID.
+#[must_use]
+pub fn assigns_session_id(node: NodeId, id: u32) -> bool {
+    id & !SESSION_NUMBER_MASK == first_session_id(node)
+}
+
 impl SharedSessionMigrationState {
     pub(crate) fn new(node: NodeId, keeps_passwords: bool) -> Self {
         Self {
@@ -66,9 +77,8 @@ impl SharedSessionMigrationState {
     /// Allocates a connection ID that a session keeps across migrations. It includes the node ID,
     /// to be unique within the cluster.
     pub(crate) fn new_session_id(&self) -> u32 {
-        let node = (self.node.0 as u32 & 0x7f) << 24;
-        let number = self.last_id.fetch_add(1, Ordering::Relaxed) & 0xff_ffff;
-        FIRST_PROXY_SESSION_ID | node | number
+        let number = self.last_id.fetch_add(1, Ordering::Relaxed) & SESSION_NUMBER_MASK;
+        first_session_id(self.node) | number
     }
 }
 

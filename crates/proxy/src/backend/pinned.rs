@@ -2,10 +2,12 @@
 //! output shows the counts to operators.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 
 use crate::login::passwords::PasswordCache;
+use crate::session_directory::SessionIdentity;
 
 /// Counts the pinned sessions on a node's writable ports, by reason.
 #[derive(Debug, Default)]
@@ -46,6 +48,7 @@ impl PinnedSessions {
 /// Keeps one session's entries in [`PinnedSessions`] up to date, and removes them when dropped.
 pub(crate) struct PinnedSessionCountGuard<'b> {
     all: &'b PinnedSessions,
+    session: Arc<SessionIdentity>,
     by_state: Option<&'static str>,
     by_user: Option<String>,
     /// A reason that lasts as long as the session.
@@ -53,9 +56,10 @@ pub(crate) struct PinnedSessionCountGuard<'b> {
 }
 
 impl<'b> PinnedSessionCountGuard<'b> {
-    pub(crate) fn new(all: &'b PinnedSessions) -> Self {
+    pub(crate) fn new(all: &'b PinnedSessions, session: Arc<SessionIdentity>) -> Self {
         Self {
             all,
+            session,
             by_state: None,
             by_user: None,
             by_login: None,
@@ -66,6 +70,7 @@ impl<'b> PinnedSessionCountGuard<'b> {
     pub(crate) fn mark_password_unknown(&mut self, user: &str) {
         increment(&mut self.all.counts.lock().by_user, user.to_owned());
         self.by_user = Some(user.to_owned());
+        self.session.notes.lock().needs_password = true;
     }
 
     pub(crate) fn mark_plugin_unsupported(&mut self) {
@@ -80,6 +85,7 @@ impl<'b> PinnedSessionCountGuard<'b> {
         if state == self.by_state {
             return;
         }
+        self.session.notes.lock().pinned_by = state;
         let mut counts = self.all.counts.lock();
         if let Some(before) = self.by_state {
             decrement(&mut counts.by_state, &before);
@@ -122,8 +128,8 @@ mod tests {
     #[test]
     fn counts_sessions_by_current_pin_reason() {
         let (all, passwords) = (PinnedSessions::default(), PasswordCache::default());
-        let mut first = PinnedSessionCountGuard::new(&all);
-        let mut second = PinnedSessionCountGuard::new(&all);
+        let mut first = PinnedSessionCountGuard::new(&all, Arc::default());
+        let mut second = PinnedSessionCountGuard::new(&all, Arc::default());
         second.mark_password_unknown("app");
         for session in [&mut first, &mut second] {
             session.set_reason(Some("a temporary table"));

@@ -10,8 +10,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quorate_net::{BoxIo, ClusterTls};
 use quorate_types::{Epoch, NodeId, Secret};
-use quorate_wire::v1::HoldRequest;
+use quorate_wire::v1::{HoldRequest, ProxiedConnection};
 use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
 use zeroize::Zeroizing;
 
 use crate::backend::BackendPrimaryOrReplica;
@@ -26,7 +27,7 @@ use crate::backend::switchover_pause::{ConnectionPauseRequest, SwitchoverPause};
 use crate::client_process::ClientProcess;
 use crate::fresh::commit_tracker::ClientCommitTracker;
 use crate::gate::GateHandle;
-use crate::gate::protocol::RequestedSessionKind;
+use crate::gate::protocol::{LOOPBACK, RequestedSessionKind};
 use crate::login::FrontendConfig;
 use crate::login::passwords::KnownPassword;
 use crate::metrics::{PortMetrics, ProxyMetrics, SPLIT_PORT};
@@ -39,6 +40,11 @@ use crate::{
 
 /// The upper limit for a hold, whatever duration another node requests.
 const MAX_HOLD: Duration = Duration::from_secs(30);
+
+/// How long this machine's address is remembered.
+const OWN_ADDRESS_LIFETIME: Duration = Duration::from_secs(5);
+/// How long a login may wait for the name lookups that finding that address needs.
+const OWN_ADDRESS_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The timeout and routing settings of the application ports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,6 +110,8 @@ pub struct Proxy {
     pub(crate) migration: Arc<SharedSessionMigrationState>,
     /// Set on a node that serves standalone proxies.
     pub(crate) alter_tickets: OnceLock<Arc<dyn AlterTicketIssuer>>,
+    /// This machine's address, and when it was last looked up.
+    own_address: Mutex<(Option<IpAddr>, Option<Instant>)>,
 }
 
 /// A handle through which the node pauses its [`Proxy`] for a switchover, drains it for a shutdown,
@@ -127,6 +135,13 @@ impl ProxyHandle {
     #[must_use]
     pub fn find_sessions(&self, id: u32) -> Vec<SessionConnection> {
         self.migration.directory.find(id)
+    }
+
+    /// Describes all connections of this proxy's sessions, except those whose packets it cannot read.
+    #[must_use]
+    pub fn connections(&self) -> Vec<ProxiedConnection> {
+        let has_password = |user: &str| self.migration.passwords.has_user(user);
+        self.migration.directory.describe(has_password)
     }
 
     /// Cancels a command of one of this proxy's sessions, after mysqld has accepted a `KILL` of it.
@@ -256,6 +271,7 @@ impl Proxy {
             commit_tracker: Arc::default(),
             migration: migration.clone(),
             alter_tickets: OnceLock::new(),
+            own_address: Mutex::default(),
             parts,
         };
         (
@@ -271,6 +287,26 @@ impl Proxy {
 
     pub(crate) fn is_standalone(&self) -> bool {
         self.parts.node == STANDALONE
+    }
+
+    /// Returns this machine's address in the cluster's network, if the client at `peer` is on this machine.
+    pub(crate) async fn machine_of(&self, peer: Option<IpAddr>) -> Option<IpAddr> {
+        if peer.is_some_and(|peer| !peer.is_loopback()) {
+            return None;
+        }
+        let (mut address, looked_up_at) = *self.own_address.lock();
+        if looked_up_at.is_none_or(|at| at.elapsed() >= OWN_ADDRESS_LIFETIME) {
+            let view = self.parts.role.view().borrow().clone();
+            let gate_of = |node: &NodeId| self.parts.gate_resolver.gate_address(*node);
+            let gates: Vec<_> = view.nodes.keys().filter_map(gate_of).collect();
+            let found = timeout(
+                OWN_ADDRESS_TIMEOUT,
+                self.parts.net.own_address_towards(&gates),
+            );
+            address = found.await.ok().flatten().or(address);
+            *self.own_address.lock() = (address, Some(Instant::now()));
+        }
+        address.or(peer).or(Some(LOOPBACK))
     }
 
     /// Returns whether the proxy uses TLS in the place of this client. See [`crate::login::socket_tls`].

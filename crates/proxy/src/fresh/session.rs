@@ -5,8 +5,8 @@
 
 use std::io::{self, Error};
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -49,6 +49,8 @@ pub(crate) struct SessionReadFreshness {
     may_have_snapshot: AtomicBool,
     /// Whether the replica has confirmed that snapshot during the request's wait.
     has_snapshot: AtomicBool,
+    /// Each wait in progress holds a reference.
+    waits: Arc<()>,
 }
 
 /// The reason why a request need not wait any longer.
@@ -70,7 +72,13 @@ impl SessionReadFreshness {
             skips_waits: AtomicBool::new(false),
             may_have_snapshot: AtomicBool::new(false),
             has_snapshot: AtomicBool::new(false),
+            waits: Arc::default(),
         }
+    }
+
+    /// Returns a handle that has more than one strong reference while the session waits for a replica.
+    pub(crate) fn watch_waits(&self) -> Weak<()> {
+        Arc::downgrade(&self.waits)
     }
 
     /// Replaces the configured level of a new session. Its client can still choose one.
@@ -146,6 +154,7 @@ impl SessionReadFreshness {
     ) -> Result<(), FreshnessRequirementError> {
         match freshness.needs_read_index() {
             true => {
+                let _waiting = self.waits.clone();
                 self.coordinator
                     .wait(node, connected_at, freshness, max_wait)
                     .await

@@ -52,6 +52,7 @@ async fn log_in(
         tls: Some(TlsCertificateSource::Mysqld(sessions)),
         balancers: None,
         session_id: None,
+        machine: None,
     };
     let Some(greeting) = read_greeting(server).await else {
         return Ok(ForwardingStopReason::ServerClosed);

@@ -32,7 +32,7 @@ use crate::packets::frames::{read_login_frame, write};
 use crate::packets::greeting::GreetingBuffer;
 use crate::pump::{ForwardingStopReason, PumpHooks, pump};
 use crate::rare_event::rare_event;
-use crate::{CommitTicket, CommitTicketIssuer, ConnectionClass};
+use crate::{CommitTicket, CommitTicketIssuer, ConnectionClass, SessionOrigin};
 
 /// Timeout for the TLS handshake and the gate request together. A cluster member needs one or two
 /// round trips.
@@ -228,6 +228,10 @@ impl GateConnectionHandler {
             tickets,
             peer: peer.as_deref(),
             grant: guard.key,
+            origin: SessionOrigin {
+                client: hello.client,
+                node: hello.from,
+            },
             greeting: GreetingBuffer::default(),
             local_views: (hello.purpose == RequestedSessionKind::SplitReads).then(local_views),
             has_responded: true,
@@ -433,6 +437,7 @@ struct LeaseCheckingForwardHooks<'s> {
     /// The signs of life of the client's node, if that is another node.
     peer: Option<&'s PeerActivity>,
     grant: AdmittedSessionKind,
+    origin: SessionOrigin,
     greeting: GreetingBuffer,
     /// Signals a change to this server's list of server-local views. Set only for split reads.
     local_views: Option<watch::Receiver<u64>>,
@@ -532,7 +537,10 @@ impl PumpHooks for LeaseCheckingForwardHooks<'_> {
         if self.greeting.session_id().is_none() {
             self.greeting.server_sent(bytes);
             if let Some(id) = self.greeting.session_id() {
-                self.service.parts.server_sessions.on_session_started(id);
+                self.service
+                    .parts
+                    .server_sessions
+                    .on_session_started(id, self.origin);
             }
         }
         self.service.metrics.to_client.inc_by(bytes.len() as u64);

@@ -4,7 +4,7 @@
 //! gate cannot see commits in an encrypted session. It relies on [`WriteThrottle::record_commit`] being called before the
 //! commit is acknowledged.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -98,6 +98,16 @@ impl WriteThrottle {
     #[must_use]
     pub fn has_heavy_connections(&self) -> bool {
         self.0.has_heavy.load(Ordering::Acquire)
+    }
+
+    /// Returns the connections whose requests after a commit have to wait for credit at present.
+    #[must_use]
+    pub fn paced_connections(&self) -> BTreeSet<u32> {
+        let state = self.0.state.lock();
+        let is_limited = state.credit.is_some();
+        let heavy = state.heavy.iter();
+        let paced = heavy.filter(|(_, heavy)| is_limited && heavy.uses_gate);
+        paced.map(|(id, _)| *id).collect()
     }
 
     /// Marks the connection's next request as the first after a commit.

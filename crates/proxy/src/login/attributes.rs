@@ -19,26 +19,36 @@ const FIXED_PART_BYTES: usize = 4 + 4 + 1 + 23;
 /// `performance_schema.session_connect_attrs`.
 pub(crate) const CLIENT_IP: &str = "_client_ip";
 
-/// Appends a connection attribute to a login packet. Returns the packet unchanged if it has no
-/// attribute section or cannot be parsed, leaving it to mysqld to validate.
+/// Sets a connection attribute in a login packet, in place of any that the client has sent with this name. It comes first,
+/// because mysqld cuts off a long list. Returns the packet unchanged if it has no attribute section or cannot be parsed,
+/// leaving it to mysqld to validate.
 pub(crate) fn with_attribute(login: Vec<u8>, name: &str, value: &str) -> Vec<u8> {
     let Some(offset) = attributes_offset(&login[HEADER_BYTES..]) else {
         return login;
     };
     let offset = HEADER_BYTES + offset;
-    let Some((existing, [])) = lenenc_bytes(&login[offset..]) else {
+    let Some((mut existing, trailer)) = lenenc_bytes(&login[offset..]) else {
         return login;
     };
-    let mut added = Vec::new();
+    let mut attributes = Vec::new();
     for text in [name, value] {
         // Names and values are short enough for a one-byte length.
-        added.push(text.len() as u8);
-        added.extend(text.as_bytes());
+        attributes.push(text.len() as u8);
+        attributes.extend(text.as_bytes());
+    }
+    while let Some((key, rest)) = lenenc_bytes(existing)
+        && let Some((_, rest)) = lenenc_bytes(rest)
+    {
+        if key != name.as_bytes() {
+            attributes.extend(&existing[..existing.len() - rest.len()]);
+        }
+        existing = rest;
     }
     let mut modified = login[..offset].to_vec();
-    put_lenenc(&mut modified, (existing.len() + added.len()) as u64);
-    modified.extend(existing);
-    modified.extend(added);
+    put_lenenc(&mut modified, attributes.len() as u64);
+    modified.extend(attributes);
+    // A compression level may follow.
+    modified.extend(trailer);
     let payload = (modified.len() - HEADER_BYTES) as u32;
     modified[..3].copy_from_slice(&payload.to_le_bytes()[..3]);
     modified
@@ -92,12 +102,17 @@ mod tests {
     }
 
     #[test]
-    fn appends_client_ip_after_existing_attributes() {
+    fn client_ip_comes_first_and_replaces_the_clients_own() {
         let existing = b"\x03_os\x05Linux";
         let long = [b"\x04name\xfc\x2c\x01".as_slice(), &[b'x'; 300]].concat();
         for attributes in [&existing[..], b"", &long] {
             for capabilities in [TYPICAL_CAPABILITIES, TYPICAL_CAPABILITIES | CONNECT_WITH_DB] {
-                let expected = [attributes, b"\x0a_client_ip\x09192.0.2.7"].concat();
+                let expected = [b"\x0a_client_ip\x09192.0.2.7", attributes].concat();
+                let forged = [attributes, b"\x0a_client_ip\x01x", attributes].concat();
+                assert_eq!(
+                    with_attribute(login(capabilities, &forged), CLIENT_IP, "192.0.2.7"),
+                    login(capabilities, &[&expected, attributes].concat())
+                );
                 let modified =
                     with_attribute(login(capabilities, attributes), CLIENT_IP, "192.0.2.7");
                 assert_eq!(modified, login(capabilities, &expected));

@@ -49,7 +49,7 @@ fn start_relay(tls: Option<ApplicationPortTls>, balancers: &str) -> RelayFixture
         let mut near = BoxIo::from_peer(near, "10.0.0.2".parse().unwrap());
         let (mut far, mut hooks) = (BoxIo::new(far), TrackingHooks::default());
         let exit = async {
-            let (relay, greeting) = (config.login_relay(1), read_greeting(&mut far).await);
+            let (relay, greeting) = (config.login_relay(1, None), read_greeting(&mut far).await);
             let exchange =
                 relay.exchange_greeting(&mut near, &mut far, &mut hooks, greeting.unwrap());
             let handshake = exchange.await?.expect("the client stays");

@@ -48,6 +48,7 @@ pub(super) async fn log_in(
     let session = relay.tracker.identity.clone();
     let id = session.id;
     let mut greeting = first_greeting(relay).await?;
+    let machine = proxy.machine_of(relay.client.peer()).await;
     let is_full = error_code(&greeting[HEADER_BYTES..]) == Some(ER_CON_COUNT_ERROR);
     // Without a certificate, the login may be unreadable.
     let is_reserved = is_full && may_reserve && frontend.tls.is_some();
@@ -60,13 +61,14 @@ pub(super) async fn log_in(
         &mut relay.server.io,
         &mut relay.tracker,
     );
-    let login_relay = frontend.login_relay(id);
+    let login_relay = frontend.login_relay(id, machine);
     let greeted = login_relay.exchange_greeting(client, server, hooks, greeting);
     let greeted = greeted.await.map_err(CloseReason::client_io)?;
     let mut greeted = greeted.map_err(|_| CloseReason::CLIENT_CLOSED)?;
     if greeted.is_opaque() {
         return Ok(FirstLogin::Opaque(greeted.login));
     }
+    session.notes.lock().client_address = greeted.remote_address;
     if !proxy.is_standalone() {
         greeted.login = with_attribute(greeted.login, SESSION_ID_ATTRIBUTE, &id.to_string());
     }

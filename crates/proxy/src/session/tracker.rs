@@ -64,14 +64,19 @@ pub(super) struct SessionTracker<'p> {
 impl<'p> SessionTracker<'p> {
     pub(super) fn new(proxy: &'p Proxy, port: &'p PortKind) -> Self {
         let is_writable = port.is_writable();
+        let identity = Arc::new(SessionIdentity {
+            id: proxy.migration.new_session_id(),
+            freshness_waits: port
+                .freshness()
+                .map(|it| it.watch_waits())
+                .unwrap_or_default(),
+            ..SessionIdentity::default()
+        });
         Self {
             proxy,
             port,
             metrics: port.metrics(proxy),
-            identity: Arc::new(SessionIdentity {
-                id: proxy.migration.new_session_id(),
-                ..SessionIdentity::default()
-            }),
+            identity: identity.clone(),
             framing: ProtocolTracker::default(),
             state: SessionState::default(),
             continuity: Continuity::Intact,
@@ -79,7 +84,8 @@ impl<'p> SessionTracker<'p> {
             sent_after: LogIndex(0),
             sent_at: Instant::now(),
             pause: SessionPause::new(proxy, port),
-            pin: is_writable.then(|| PinnedSessionCountGuard::new(&proxy.migration.pinned)),
+            pin: is_writable
+                .then(|| PinnedSessionCountGuard::new(&proxy.migration.pinned, identity)),
             commit_notifier: is_writable.then(|| CommitNotifier::new(&proxy.commit_tracker)),
             programs: CachedWatch::new(proxy.parts.role.stored_programs()),
             announced_locks: Vec::new(),

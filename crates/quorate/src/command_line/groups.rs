@@ -20,6 +20,7 @@ pub(super) const GROUPS: &[(&str, &[&str])] = &[
         &[
             "status",
             "history",
+            "sessions",
             "restart",
             "settings",
             "switchover",

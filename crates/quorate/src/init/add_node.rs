@@ -318,8 +318,7 @@ impl NodeAddition {
          Its node.toml has the settings of node {template}; check that they suit the machine.\n\n  \
          scp -r {from} {to}\n\n\
          On {host}, with the package installed:\n\n  \
-         sudo install -o mysql -g mysql -m 600 {name}/* /etc/quorate/ && rm -r {name}\n  \
-         sudo systemctl enable --now quorate\n"
+         sudo quorate install {name}\n"
         );
         // A member may be new too, if an earlier run failed after registering it.
         text += "\nIf the host is new, update your connection strings or load balancer, prometheus.yml, backup.env and proxy.toml.\n";

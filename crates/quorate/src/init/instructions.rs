@@ -56,7 +56,7 @@ pub(super) fn render(out: &Path, plan: &ClusterPlan<'_>) -> String {
         "\nWait on this machine until all nodes are healthy:\n\n  quorate status --addr {admin_address} --certs {dir} --wait 60m\n"
     );
     append_proxy_steps(&mut text, &dir, plan);
-    append_operations_steps(&mut text, &dir, plan.prometheus);
+    append_operations_steps(&mut text, &dir, plan);
     let _ = write!(
         text,
         "\nKeep {dir} private: ca-key.pem can sign new certificates, and admin.pem grants \
@@ -83,7 +83,7 @@ fn append_proxy_steps(text: &mut String, dir: &str, plan: &ClusterPlan<'_>) {
 }
 
 /// Appends the steps for the backup host and, if requested, the Prometheus host.
-fn append_operations_steps(text: &mut String, dir: &str, prometheus: bool) {
+fn append_operations_steps(text: &mut String, dir: &str, plan: &ClusterPlan<'_>) {
     let _ = write!(
         text,
         "\nFor backups, install the package on a machine that is not a node, and copy {dir}/backup \
@@ -92,11 +92,16 @@ fn append_operations_steps(text: &mut String, dir: &str, prometheus: bool) {
          sudo systemctl enable --now quorate-archive quorate-backup.timer quorate-backup-verify.timer\n  \
          sudo systemctl start quorate-backup\n"
     );
-    if prometheus {
+    if plan.prometheus {
+        let own = format!("/etc/prometheus/quorate-{}", plan.name());
         let _ = write!(
             text,
             "\nCopy {dir}/prometheus to the Prometheus host, and run there:\n\n  \
              sudo install -o prometheus -m 600 prometheus/* /etc/prometheus/ && rm -r prometheus\n  \
+             sudo systemctl restart prometheus\n\n\
+             If it already monitors another cluster, install the files with these commands instead:\n\n  \
+             sudo install -D -t {own} -o prometheus -m 600 prometheus/*\n  \
+             sudo tee -a /etc/prometheus/prometheus.yml < prometheus/jobs.yml && rm -r prometheus\n  \
              sudo systemctl restart prometheus\n"
         );
     }

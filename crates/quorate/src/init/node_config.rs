@@ -39,6 +39,7 @@ http = "127.0.0.1:7014""#
     let mut text = format!(
         r#"{HEADER_PREFIX}{id} of {count}, on {host}. Changes take effect when the node is restarted.
 node = {id}
+cluster_name = "{name}"
 dir = "/var/lib/quorate"
 secrets = "secrets.toml"
 {witness}
@@ -67,6 +68,7 @@ key = "applications-key.pem"
 alter_table = "online_or_plain"
 "#,
         id = machine.id,
+        name = plan.name(),
         count = machines.len(),
         host = machine.host,
         witness = match machine.witness {

@@ -1,8 +1,6 @@
 //! Generates the files for the machines that are not nodes: the backup host and the Prometheus
 //! host.
 
-use std::fmt::Write;
-
 use quorate_client::files::ca::{CertificateAuthority, GeneratedFile};
 use quorate_client::files::hosts::NodeIdHostAndRole;
 use quorate_config::Secrets;
@@ -31,18 +29,36 @@ pub(super) fn backup_files(
     Ok(files)
 }
 
-/// Returns the files for `/etc/prometheus` on the Prometheus host.
-pub(super) fn prometheus_files(machines: &[NodeIdHostAndRole]) -> Vec<GeneratedFile> {
-    let mut text = "# Install the other files of this directory next to this one, owned by the Prometheus user.\n\
-         rule_files: [alerts.yml]\nscrape_configs:\n  - job_name: quorate\n    scheme: https\n    \
-         tls_config: { ca_file: ca.pem, cert_file: monitoring.pem, key_file: monitoring-key.pem }\n    \
-         static_configs:\n      - targets:\n"
-        .to_owned();
-    for target in addresses_with_port(machines.iter(), 7014) {
-        let _ = writeln!(text, "          - \"{target}\"");
-    }
+/// Returns the files for `/etc/prometheus` on the Prometheus host. For a further cluster, they go into a subdirectory, and
+/// `jobs.yml` is appended to the installed configuration. That needs no `scrape_config_files`, which Prometheus 2.42 lacks.
+pub(super) fn prometheus_files(name: &str, machines: &[NodeIdHostAndRole]) -> Vec<GeneratedFile> {
+    let targets = addresses_with_port(machines.iter(), 7014).into_iter();
+    let targets = String::from_iter(targets.map(|target| format!("          - \"{target}\"\n")));
+    let jobs = |dir: &str| {
+        format!(
+            r#"  - job_name: quorate-{name}
+    scheme: https
+    tls_config: {{ ca_file: {dir}ca.pem, cert_file: {dir}monitoring.pem, key_file: {dir}monitoring-key.pem }}
+    static_configs:
+      - targets:
+{targets}  # List the standalone proxies in that file, as [{{ targets: ["app1.example:7017"] }}].
+  - job_name: proxies-{name}
+    file_sd_configs: [{{ files: [proxies-{name}.yml] }}]
+"#
+        )
+    };
+    let config = format!(
+        "# Install the other files of this directory next to this one, owned by the Prometheus user.\n\
+         rule_files: [alerts.yml]\nscrape_configs:\n{}",
+        jobs("")
+    );
     vec![
-        ("prometheus.yml".to_owned(), text, 0o644),
+        ("prometheus.yml".to_owned(), config, 0o644),
+        (
+            "jobs.yml".to_owned(),
+            jobs(&format!("quorate-{name}/")),
+            0o644,
+        ),
         ("alerts.yml".to_owned(), ALERTS.to_owned(), 0o644),
     ]
 }

@@ -74,6 +74,7 @@ fn two_servers_get_witness() {
     assert!(config.applications.cert.unwrap().exists());
 
     let args = |hosts: &[&str]| InitArgs {
+        name: None,
         hosts: hosts.iter().map(|host| (*host).to_owned()).collect(),
         add: Vec::new(),
         add_witness: None,
@@ -180,6 +181,22 @@ fn manual_matches_generated_config() {
     let lines = text.split_inclusive('\n');
     let text: String = lines.filter(|line| !line.starts_with('#')).collect();
     assert!(page.contains(&format!("```toml\n{text}```\n")), "{text}");
+}
+
+#[test]
+fn cluster_is_named_after_its_servers() {
+    for (hosts, name) in [
+        (["db1.example", "db2.example"], "db1-db2.example"),
+        (
+            ["db.east.example", "db.west.example"],
+            "db.east.example-db.west.example",
+        ),
+        (["10.0.0.1", "10.0.0.2"], "10.0.0.1-10.0.0.2"),
+        (["db1", "2001:db8::2"], "db1-2001_db8__2"),
+    ] {
+        let machines = parse(&hosts, Some("witness")).unwrap();
+        assert_eq!(plan(&machines, false).name(), name);
+    }
 }
 
 #[test]

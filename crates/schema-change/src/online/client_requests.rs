@@ -9,7 +9,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use quorate_config::{AlterTablePolicy, ApplicationPortsConfig};
 use quorate_mysql_wire::ServerError;
-use quorate_mysqld::TableName;
+use quorate_mysqld::{AdminSession, TableName};
 use quorate_proxy::{OnlineAlterStep, OnlineAlterStepResult, OnlineSchemaChanges};
 use quorate_types::SchemaChangeSpec;
 use quorate_wire::v1::alter_reply::Answer as WireAnswer;
@@ -28,7 +28,10 @@ use super::state::{
 };
 use super::worker::{LatestSchemaChangeStatus, SchemaChangeWorker};
 use crate::host::SchemaChangeHost;
-use crate::sql::{AlterDryRun, CLIENT_SETTINGS, ShadowTableCopy, TableSizeEstimate};
+use crate::sql::{
+    AlterDryRun, AlterError, AlterTempSchemaSql, CLIENT_SETTINGS, ForeignKeyCutover,
+    ShadowTableCopy, TableSizeEstimate,
+};
 
 /// How long a request waits for a state change before it is answered. The proxy repeats the request
 /// immediately, and checks between requests whether its client has cancelled.
@@ -46,7 +49,8 @@ pub(super) fn service(
     // Requests from other nodes arrive on the Raft runtime, which must not talk to mysqld, so such
     // work is spawned on this one.
     let runtime = Handle::current();
-    Arc::new(move |request: AlterRequest| {
+    let host = worker.host.clone();
+    let handle = move |request: AlterRequest| {
         let (worker, to_worker, runtime) = (worker.clone(), to_worker.clone(), runtime.clone());
         async move {
             let (step, ticket) = (request.step(), request.ticket);
@@ -86,6 +90,18 @@ pub(super) fn service(
                 let _ = worker.wait_for_latest(|last| last.ended.is_some()).await;
             }
             to_reply(answer)
+        }
+    };
+    Arc::new(move |request: AlterRequest| {
+        let is_change = matches!(request.step(), Step::Look | Step::Try | Step::Start);
+        let table = format!("{}.{}", request.schema, request.table);
+        let (host, reply) = (host.clone(), handle(request));
+        async move {
+            let reply: AlterReply = reply.await?;
+            if is_change && reply.answer() == WireAnswer::Later {
+                host.on_queued(table);
+            }
+            Ok(reply)
         }
         .boxed()
     })
@@ -208,8 +224,8 @@ impl SchemaChangeWorker {
         let last = self.wait_for_latest(|last| !must_wait_for(last)).await?;
         let is_idle = last.as_ref().is_none_or(|last| last.ended.is_some());
         let numbers_rows = ShadowTableCopy::is_needed_for_numbers(&mut session, alteration).await?;
-        Ok(match last {
-            Some(last) if must_wait_for(&last) => simple_reply(WireAnswer::Later),
+        Ok(match &last {
+            Some(last) if must_wait_for(last) => simple_reply(WireAnswer::Later),
             Some(last) if last.is_running_for(alteration) => simple_reply(WireAnswer::NextStep),
             _ if existing.is_small() && !numbers_rows => plain("the table is small"),
             _ if AlterDryRun::has_algorithm_clause(alteration) => {
@@ -230,11 +246,41 @@ impl SchemaChangeWorker {
                             ..simple_reply(WireAnswer::NextStep)
                         }
                     }
-                    _ => simple_reply(WireAnswer::NextStep),
+                    _ => match last.as_deref().filter(|_| !is_idle) {
+                        Some(running) => {
+                            reply_while_busy(&mut session, &existing, alteration, running).await?
+                        }
+                        None => simple_reply(WireAnswer::NextStep),
+                    },
                 }
             }
             _ => simple_reply(WireAnswer::NextStep),
         })
+    }
+}
+
+/// Keeps a change out of the queue if its table can never be copied, unless a plain change of it would abort the running one.
+async fn reply_while_busy(
+    session: &mut AdminSession,
+    existing: &TableSizeEstimate,
+    alteration: &SchemaChangeSpec,
+    running: &SchemaChangeState,
+) -> Result<AlterReply, SchemaChangeError> {
+    let running_table = running.table_name();
+    let changes = [
+        (&existing.name, &*alteration.change),
+        (&running_table, &*running.change),
+    ];
+    match ShadowTableCopy::check_table(session, &existing.name).await {
+        Err(AlterError::Server(error)) => Err(error.into()),
+        Err(_) if AlterTempSchemaSql::is_reserved(&existing.name) => {
+            Ok(simple_reply(WireAnswer::NextStep))
+        }
+        Err(reason) if !ForeignKeyCutover::may_connect(session, changes).await? => Ok(AlterReply {
+            message: existing.describe_refusal(&reason),
+            ..simple_reply(WireAnswer::Unsuitable)
+        }),
+        _ => Ok(simple_reply(WireAnswer::NextStep)),
     }
 }
 

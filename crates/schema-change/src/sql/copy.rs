@@ -19,7 +19,10 @@ use super::lossy::{refuse_invalid_date_hazards, refuse_invalid_key_dates, refuse
 use super::plan::ShadowTableCopyPlan;
 use super::shadow_table::{ExpectedDefinitions, create_shadow_table};
 use super::work_schemas::AlterTempSchemaSql;
-use super::{AlterError, OnlineAlterRejectionReason, SHADOW_SCHEMA, refuse, session_settings};
+use super::{
+    AlterError, NoCommonUniqueKeyError, OnlineAlterRejectionReason, SHADOW_SCHEMA, refuse,
+    session_settings,
+};
 
 pub(super) const COPY_ACTION: &str = "copy rows into the shadow table";
 
@@ -95,6 +98,20 @@ impl ShadowTableCopy {
             AlterTempSchemaSql::drop_all(session).await?;
         }
         result
+    }
+
+    /// Refuses a table that no change can copy by its key. It creates nothing, so it can run during another change.
+    pub async fn check_table(
+        session: &mut AdminSession,
+        table: &TableName,
+    ) -> Result<(), AlterError> {
+        refuse_dependent_objects(session, table).await?;
+        match TableDefinition::of(session, table).await?.keys.is_empty() {
+            true => refuse(OnlineAlterRejectionReason::NoSharedKey(
+                NoCommonUniqueKeyError::NoUniqueKey,
+            )),
+            false => Ok(()),
+        }
     }
 
     /// Resumes the copy into an existing shadow table. `expected` comes from

@@ -120,6 +120,16 @@ impl TableSizeEstimate {
         self.bytes < SMALL_BYTES && self.rows < SMALL_ROWS
     }
 
+    /// Explains why the table cannot be altered online, and what the alternative costs.
+    pub fn describe_refusal(&self, reason: &AlterError) -> String {
+        format!(
+            "{} cannot be altered online: {reason}. A plain ALTER TABLE would write about {} \
+             MiB on each server, and no replica could take over until it has finished",
+            self.name,
+            self.bytes >> 20
+        )
+    }
+
     /// Alters the table directly with the given `ALGORITHM`. Returns false if the server cannot
     /// make the change that way.
     ///

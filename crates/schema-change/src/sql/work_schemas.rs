@@ -48,7 +48,7 @@ impl AlterTempSchemaSql {
     }
 
     /// Returns whether a table is in one of the temporary schemas, or has the name of one of Quorate's tables there.
-    pub(super) fn is_reserved(table: &TableName) -> bool {
+    pub(crate) fn is_reserved(table: &TableName) -> bool {
         [SHADOW_SCHEMA, RETIRED_SCHEMA].contains(&table.schema.as_str())
             || table.table == PROGRESS_TABLE
             || table.table.starts_with("quorate_alter_")

@@ -2095,6 +2095,9 @@ pub struct StatusReply {
     pub proxies: ::prost::alloc::vec::Vec<ProxyStatus>,
     #[prost(message, optional, tag = "72")]
     pub last_outage: ::core::option::Option<HistoryEntry>,
+    /// The `cluster_name` of the responding node.
+    #[prost(string, tag = "73")]
+    pub name: ::prost::alloc::string::String,
 }
 /// A node whose outdated binary keeps the cluster from using the listed features.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2470,6 +2473,9 @@ pub struct NodeStatusReply {
     /// The voters and learners that the node knows of. Empty until it has joined a cluster.
     #[prost(uint64, repeated, tag = "10")]
     pub members: ::prost::alloc::vec::Vec<u64>,
+    /// The URL of the node's dashboard.
+    #[prost(string, optional, tag = "90")]
+    pub dashboard: ::core::option::Option<::prost::alloc::string::String>,
     /// The cluster's fault tolerance as computed by this node. The leader's value is authoritative.
     #[prost(message, optional, tag = "30")]
     pub safety: ::core::option::Option<Safety>,
@@ -8618,6 +8624,504 @@ pub mod reads_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListSessionsRequest {
+    #[prost(bool, tag = "1")]
+    pub asks_peers: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListSessionsReply {
+    #[prost(message, repeated, tag = "1")]
+    pub sessions: ::prost::alloc::vec::Vec<ServerSession>,
+    #[prost(message, repeated, tag = "2")]
+    pub connections: ::prost::alloc::vec::Vec<ProxiedConnection>,
+    /// For each node or proxy whose part is missing, a sentence with the reason.
+    #[prost(string, repeated, tag = "3")]
+    pub gaps: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// A connection as mysqld and its gate see it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ServerSession {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    #[prost(uint32, tag = "2")]
+    pub connection_id: u32,
+    /// An IP address, or the host of a node for the clients on its machine.
+    #[prost(string, tag = "3")]
+    pub machine: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub user: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub schema: ::prost::alloc::string::String,
+    /// The running statement, cut off after about 1,000 bytes. Empty if the session is idle.
+    #[prost(string, tag = "6")]
+    pub statement: ::prost::alloc::string::String,
+    #[prost(string, tag = "7")]
+    pub state: ::prost::alloc::string::String,
+    /// The duration of the statement, or else of the idle period.
+    #[prost(uint64, tag = "8")]
+    pub duration_s: u64,
+    #[prost(uint64, optional, tag = "9")]
+    pub transaction_age_s: ::core::option::Option<u64>,
+    /// The connections at the end of the chain of locks for which this one waits. 0 stands for a
+    /// transaction without a connection.
+    #[prost(uint32, repeated, tag = "10")]
+    pub blocked_by: ::prost::alloc::vec::Vec<u32>,
+    /// Whether flow control delays the requests that follow its commits.
+    #[prost(bool, tag = "11")]
+    pub is_paced: bool,
+    /// Whether it belongs to Quorate or to mysqld. It is then listed only if it waits or blocks.
+    #[prost(bool, tag = "12")]
+    pub is_internal: bool,
+}
+/// A connection to a server as the proxy of its session sees it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProxiedConnection {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    #[prost(uint32, tag = "2")]
+    pub connection_id: u32,
+    /// The ID that the proxy has assigned to the session.
+    #[prost(uint32, tag = "3")]
+    pub session_id: u32,
+    /// The command whose response the client is waiting for, if any.
+    #[prost(uint64, optional, tag = "4")]
+    pub command_number: ::core::option::Option<u64>,
+    /// Empty for a client on the proxy's own machine.
+    #[prost(string, tag = "5")]
+    pub client_address: ::prost::alloc::string::String,
+    /// Why the session cannot migrate. Empty if it can.
+    #[prost(string, tag = "6")]
+    pub pinned_by: ::prost::alloc::string::String,
+    #[prost(bool, tag = "7")]
+    pub waits_for_freshness: bool,
+    #[prost(message, optional, tag = "8")]
+    pub schema_change: ::core::option::Option<SchemaChangeWait>,
+}
+/// The online schema change that a client has requested.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SchemaChangeWait {
+    /// The table, as `schema.table`.
+    #[prost(string, tag = "1")]
+    pub table: ::prost::alloc::string::String,
+    /// Whether another change has to finish first.
+    #[prost(bool, tag = "2")]
+    pub is_queued: bool,
+    #[prost(uint64, tag = "3")]
+    pub duration_s: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KillSessionRequest {
+    #[prost(uint64, tag = "1")]
+    pub node: u64,
+    #[prost(uint32, tag = "2")]
+    pub connection_id: u32,
+    #[prost(bool, tag = "3")]
+    pub only_query: bool,
+    /// The command that the session's proxy must not send to another server.
+    #[prost(message, optional, tag = "4")]
+    pub command: ::core::option::Option<ReportKillRequest>,
+    #[prost(message, optional, tag = "5")]
+    pub ordered_by: ::core::option::Option<OrderedBy>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KillSessionReply {
+    /// False if the server has no such connection.
+    #[prost(bool, tag = "1")]
+    pub is_found: bool,
+}
+/// Asks a standalone proxy for its connections to the server of the asking node.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProxySessionsRequest {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// If set, the proxy marks this command as cancelled instead, and reports no connections.
+    #[prost(message, optional, tag = "2")]
+    pub cancel: ::core::option::Option<ReportKillRequest>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ProxySessionsReport {
+    #[prost(uint64, tag = "1")]
+    pub request_id: u64,
+    #[prost(message, repeated, tag = "2")]
+    pub connections: ::prost::alloc::vec::Vec<ProxiedConnection>,
+    /// Whether another report follows for this request, because messages are limited in size.
+    #[prost(bool, tag = "3")]
+    pub has_more: bool,
+}
+/// Generated client implementations.
+pub mod sessions_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// The client sessions of the cluster. It requires the certificate of a node or an administrator.
+    #[derive(Debug, Clone)]
+    pub struct SessionsClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl SessionsClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> SessionsClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> SessionsClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            SessionsClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        pub async fn list(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListSessionsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListSessionsReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/quorate.v1.Sessions/List");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("quorate.v1.Sessions", "List"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Executes KILL on one server. Any node forwards the request.
+        pub async fn kill(
+            &mut self,
+            request: impl tonic::IntoRequest<super::KillSessionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::KillSessionReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/quorate.v1.Sessions/Kill");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("quorate.v1.Sessions", "Kill"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+pub mod sessions_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with SessionsServer.
+    #[async_trait]
+    pub trait Sessions: std::marker::Send + std::marker::Sync + 'static {
+        async fn list(
+            &self,
+            request: tonic::Request<super::ListSessionsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListSessionsReply>,
+            tonic::Status,
+        >;
+        /// Executes KILL on one server. Any node forwards the request.
+        async fn kill(
+            &self,
+            request: tonic::Request<super::KillSessionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::KillSessionReply>,
+            tonic::Status,
+        >;
+    }
+    /// The client sessions of the cluster. It requires the certificate of a node or an administrator.
+    #[derive(Debug)]
+    pub struct SessionsServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> SessionsServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for SessionsServer<T>
+    where
+        T: Sessions,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/quorate.v1.Sessions/List" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListSvc<T: Sessions>(pub Arc<T>);
+                    impl<
+                        T: Sessions,
+                    > tonic::server::UnaryService<super::ListSessionsRequest>
+                    for ListSvc<T> {
+                        type Response = super::ListSessionsReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListSessionsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Sessions>::list(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.v1.Sessions/Kill" => {
+                    #[allow(non_camel_case_types)]
+                    struct KillSvc<T: Sessions>(pub Arc<T>);
+                    impl<
+                        T: Sessions,
+                    > tonic::server::UnaryService<super::KillSessionRequest>
+                    for KillSvc<T> {
+                        type Response = super::KillSessionReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::KillSessionRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Sessions>::kill(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = KillSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for SessionsServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "quorate.v1.Sessions";
+    impl<T> tonic::server::NamedService for SessionsServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ExecuteWithRequest {
     /// The settings of new sessions on the primary, by name. One more entry repeats `history` for
@@ -9200,6 +9704,8 @@ pub struct ProxyUpdate {
     /// Increases with each `hold` on this stream.
     #[prost(uint64, tag = "4")]
     pub hold_id: u64,
+    #[prost(message, optional, tag = "5")]
+    pub sessions: ::core::option::Option<ProxySessionsRequest>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ProxyHoldReply {
@@ -9853,6 +10359,28 @@ pub mod proxies_client {
             req.extensions_mut().insert(GrpcMethod::new("quorate.v1.Proxies", "Alter"));
             self.inner.server_streaming(req, path, codec).await
         }
+        /// Responds to `ProxyUpdate.sessions`.
+        pub async fn report_sessions(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ProxySessionsReport>,
+        ) -> std::result::Result<tonic::Response<super::Nothing>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.v1.Proxies/ReportSessions",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.v1.Proxies", "ReportSessions"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -9960,6 +10488,11 @@ pub mod proxies_server {
             &self,
             request: tonic::Request<super::AlterRequest>,
         ) -> std::result::Result<tonic::Response<Self::AlterStream>, tonic::Status>;
+        /// Responds to `ProxyUpdate.sessions`.
+        async fn report_sessions(
+            &self,
+            request: tonic::Request<super::ProxySessionsReport>,
+        ) -> std::result::Result<tonic::Response<super::Nothing>, tonic::Status>;
     }
     /// The only service that a standalone proxy can reach, on `listen.proxies`. Its callers are not
     /// trusted (decision 13), so no reply may contain SQL text, a message of mysqld or a password hash.
@@ -10654,6 +11187,51 @@ pub mod proxies_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quorate.v1.Proxies/ReportSessions" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReportSessionsSvc<T: Proxies>(pub Arc<T>);
+                    impl<
+                        T: Proxies,
+                    > tonic::server::UnaryService<super::ProxySessionsReport>
+                    for ReportSessionsSvc<T> {
+                        type Response = super::Nothing;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ProxySessionsReport>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Proxies>::report_sessions(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReportSessionsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

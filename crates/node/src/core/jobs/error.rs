@@ -199,7 +199,9 @@ pub(crate) enum MustCloneReason {
          failed to write them to mysql.gtid_executed"
     )]
     LostGtids,
-    #[error("the server is too far behind to catch up from the log: {0}")]
+    #[error(
+        "the server needs transactions that the Raft log does not have, because it is new or too far behind: {0}"
+    )]
     Purged(LogReadError),
     #[error(
         "the server has no data yet, and replaying old statements could number its rows differently"

@@ -14,7 +14,7 @@ use quorate_mysqld::{AdminSession, AdminSessionError, OpenTransaction, Statement
 use quorate_net::{Net, TlsInterceptor};
 use quorate_proxy::{
     Cancellation, ConnectionClass, ConnectionPermit, MysqldNotAcceptingClientsError,
-    MysqldSessionControl,
+    MysqldSessionControl, SessionOrigin,
 };
 use quorate_types::error_chain;
 use tokio::sync::Mutex;
@@ -37,8 +37,8 @@ pub(crate) struct ClientSessions<N> {
     variables: ServerVariables,
     login_probe: LoginProbe<N>,
     pub(crate) limiter: ConnectionLimiter,
-    /// The ids of the gate's sessions. A periodic check removes those that have ended.
-    pub(crate) gate_sessions: parking_lot::Mutex<BTreeSet<u64>>,
+    /// The gate's sessions by id. A periodic check removes those that have ended.
+    pub(crate) gate_sessions: parking_lot::Mutex<BTreeMap<u64, SessionOrigin>>,
     session: Mutex<Option<AdminSession>>,
     /// The sessions that the gate has killed and that may still exist, which no user has cancelled.
     killed: parking_lot::Mutex<BTreeSet<u32>>,
@@ -127,8 +127,8 @@ impl<N: Net> ClientSessions<N> {
 }
 
 impl<N: Net> MysqldSessionControl for ClientSessions<N> {
-    fn on_session_started(&self, id: u32) {
-        self.gate_sessions.lock().insert(id.into());
+    fn on_session_started(&self, id: u32, origin: SessionOrigin) {
+        self.gate_sessions.lock().insert(id.into(), origin);
     }
 
     fn kill_session(&self, id: u32) -> BoxFuture<'_, bool> {

@@ -29,6 +29,7 @@ pub(crate) enum WarningKind {
     NoDiskReserve,
     PrimaryNotPreferred,
     ReportBlocksReplication,
+    SchemaChangeQueued,
 }
 
 impl WarningKind {
@@ -56,6 +57,7 @@ impl WarningKind {
             Self::NoDiskReserve => "no_disk_reserve",
             Self::PrimaryNotPreferred => "primary_not_preferred",
             Self::ReportBlocksReplication => "report_blocks_replication",
+            Self::SchemaChangeQueued => "schema_change_queued",
         }
     }
 }

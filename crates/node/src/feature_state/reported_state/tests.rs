@@ -47,6 +47,7 @@ fn state() -> ReportedState {
     ReportedState {
         history: Some(Arc::new(history())),
         marks: None,
+        dashboard: None,
         checks: Some(ConsistencyChecksSnapshot {
             open: PossiblyDivergedTables {
                 rows_since_s: Some(0),
@@ -118,6 +119,7 @@ fn state_round_trips_without_its_duplicates() {
         checks: Some(ConsistencyChecksSnapshot::default()),
         late: Some(TablesToVerifyAfterCatchUp::default()),
         marks: Some(DataMarks::default()),
+        dashboard: Some("https://db1:7014/".to_owned()),
     };
     let other_documents = DUPLICATE_KEYS.map(|key| (key, "{}"));
     for state in [full, empty] {

@@ -15,15 +15,12 @@ use crate::packets::response::error_code;
 use crate::session::error::Interrupt;
 use crate::session::relay::SessionRelay;
 use crate::session::server::BackendSession;
+use crate::session_directory::SessionIdentity;
 use crate::{OnlineAlterStep, OnlineAlterStepResult, OnlineSchemaChanges};
 
 /// How long to retry while no primary responds. A new primary remembers the result of a change for
 /// only one minute.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(45);
-/// Query that the session runs repeatedly while it waits for the schema change. It makes the wait
-/// visible in the process list, and lets `KILL QUERY` cancel the change.
-const WAIT_QUERY: &str = "SELECT /*+ MAX_EXECUTION_TIME(60000) */ /* waits until Quorate has changed a table */ \
-                     CAST(SLEEP(0.25) AS BINARY) LIMIT 1";
 /// Delay before the wait query is sent again after an error.
 const WAIT_RETRY_DELAY: Duration = Duration::from_millis(250);
 
@@ -43,6 +40,7 @@ pub(super) struct PendingSchemaChange {
     /// The time since which the proxy has been waiting for a response that could report the end of
     /// the change.
     waiting_since: Option<Instant>,
+    requested_at: Instant,
 }
 
 impl PendingSchemaChange {
@@ -55,6 +53,7 @@ impl PendingSchemaChange {
             stop_sent: false,
             has_started: false,
             waiting_since: None,
+            requested_at: Instant::now(),
         }
     }
 
@@ -87,17 +86,19 @@ impl PendingSchemaChange {
         let is_marked = || identity.command.cancellation().is_some();
         self.is_cancelled |= is_marked();
         let (is_killed, is_done) = (AtomicBool::new(self.is_cancelled), AtomicBool::new(false));
+        let table = format!("{}.{}", self.alteration.schema, self.alteration.table);
+        identity.notes.lock().schema_change = Some((table.clone(), self.requested_at));
         // Mark the session idle, because a switchover need not wait for the change.
         relay.tracker.pause.set_busy(false);
         let (lost, server) = (relay.server_lost(), &mut relay.server);
         let drive = async {
-            let response = self.drive(changes, &is_killed).await;
+            let response = self.drive(changes, &is_killed, &identity).await;
             is_done.store(true, Ordering::Relaxed);
             io::Result::Ok(response)
         };
         let run_wait_query = async {
             while !is_done.load(Ordering::Relaxed) {
-                let was_killed = wait_for_kill(server).await?;
+                let was_killed = wait_for_kill(server, &table).await?;
                 is_killed.fetch_or(was_killed || is_marked(), Ordering::Relaxed);
             }
             io::Result::Ok(())
@@ -105,6 +106,7 @@ impl PendingSchemaChange {
         // The last wait query runs to its end, so that the connection remains usable.
         let both = async { tokio::try_join!(drive, run_wait_query) };
         let result = relay.client.wait_for(lost, both).await;
+        identity.notes.lock().schema_change = None;
         self.is_cancelled = is_killed.load(Ordering::Relaxed);
         relay.tracker.update_activity();
         Ok(match result?.0 {
@@ -125,7 +127,11 @@ impl PendingSchemaChange {
         max_wait: Duration,
     ) -> String {
         let cancel = AtomicBool::new(true);
-        let response = timeout(max_wait, self.drive(changes, &cancel)).await;
+        let response = timeout(
+            max_wait,
+            self.drive(changes, &cancel, &SessionIdentity::default()),
+        )
+        .await;
         self.describe_outcome(response.ok().as_ref())
     }
 
@@ -135,6 +141,7 @@ impl PendingSchemaChange {
         &mut self,
         changes: &dyn OnlineSchemaChanges,
         cancel: &AtomicBool,
+        session: &SessionIdentity,
     ) -> OnlineAlterStepResult {
         loop {
             let is_submitted = !matches!(
@@ -175,6 +182,7 @@ impl PendingSchemaChange {
             };
             self.waiting_since
                 .take_if(|_| self.step != OnlineAlterStep::Stop);
+            session.notes.lock().is_queued = response == OnlineAlterStepResult::RetryLater;
             match (self.step, response) {
                 // The change may have finished before the stop request arrived, so wait for its
                 // actual result.
@@ -221,9 +229,19 @@ impl PendingSchemaChange {
     }
 }
 
-/// Runs the wait query once, and returns whether it was killed.
-pub(super) async fn wait_for_kill(server: &mut BackendSession) -> io::Result<bool> {
-    let was_killed = match server.query_row(WAIT_QUERY).await? {
+/// Runs the wait query once, and returns whether it was killed. The query makes the wait for `table` visible in the process
+/// list, and lets `KILL QUERY` cancel the change.
+pub(super) async fn wait_for_kill(server: &mut BackendSession, table: &str) -> io::Result<bool> {
+    // No name may end the comment, in any character set.
+    let table = table.replace(
+        |c: char| !c.is_ascii_alphanumeric() && !"_$.- ".contains(c),
+        "?",
+    );
+    let query = format!(
+        "SELECT /*+ MAX_EXECUTION_TIME(60000) */ /* waits until Quorate has changed {table} */ \
+         CAST(SLEEP(0.25) AS BINARY) LIMIT 1"
+    );
+    let was_killed = match server.query_row(&query).await? {
         Ok(row) => row == [Some(b"1".to_vec())],
         Err(error) if error_code(&error) == Some(ServerError::INTERRUPTED) => true,
         // The account may have exceeded its query limit.
@@ -300,7 +318,13 @@ mod tests {
         let primary = MockPrimary(Mutex::new(script.into()));
         let mut change = PendingSchemaChange::new(&primary, SchemaChangeSpec::default());
         change.step = step;
-        let response = change.drive(&primary, &AtomicBool::new(cancel)).await;
+        let response = change
+            .drive(
+                &primary,
+                &AtomicBool::new(cancel),
+                &SessionIdentity::default(),
+            )
+            .await;
         assert_eq!(primary.0.into_inner(), []);
         response
     }

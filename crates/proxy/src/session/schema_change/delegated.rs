@@ -194,7 +194,7 @@ impl AuthorizationRequest<'_> {
                 continue;
             }
             let server = substitute.as_mut().unwrap_or(&mut *original);
-            if let Ok(was_killed) = wait_for_kill(server).await {
+            if let Ok(was_killed) = wait_for_kill(server, "a table").await {
                 is_killed = was_killed;
                 continue;
             }

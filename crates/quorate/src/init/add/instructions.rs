@@ -67,10 +67,7 @@ pub(super) fn render(
         let name = machine.dir_name();
         let _ = write!(
             text,
-            "\nOn {}:\n\n  \
-             sudo install -o mysql -g mysql -m 600 {name}/* /etc/quorate/ && rm -r {name}\n  \
-             sudo -u mysql quorate check --config /etc/quorate/node.toml &&\n    \
-             sudo systemctl enable --now quorate\n",
+            "\nOn {}:\n\n  sudo quorate install {name}\n",
             machine.host
         );
     }

@@ -99,11 +99,9 @@ impl SchemaChangeWorker {
                 existing.alter_directly(&mut session, alteration).await?;
                 Ok(SchemaChangeStartOutcome::AlteredDirectly)
             }
-            Err(reason) => Ok(SchemaChangeStartOutcome::Unsupported(format!(
-                "{table} cannot be altered online: {reason}. A plain ALTER TABLE would write about {} \
-                 MiB on each server, and no replica could take over until it has finished",
-                existing.bytes >> 20
-            ))),
+            Err(reason) => Ok(SchemaChangeStartOutcome::Unsupported(
+                existing.describe_refusal(&reason),
+            )),
         }
     }
 

@@ -72,6 +72,19 @@ impl ForeignKeyCutover {
         &self.related
     }
 
+    /// Returns whether foreign keys connect the tables of two changes, or may do so afterwards. Each change is
+    /// its table, as the server spells it, and its clauses.
+    pub async fn may_connect(
+        session: &mut AdminSession,
+        changes: [(&TableName, &str); 2],
+    ) -> Result<bool, AdminSessionError> {
+        let [(one, _), (other, _)] = changes;
+        let may_add_key = |(_, clauses): &(_, &str)| clauses.to_lowercase().contains("references");
+        let related = [one.clone()].into();
+        let connected = Self { related }.connected_tables(session).await?;
+        Ok(connected.contains(other) || changes.iter().any(may_add_key))
+    }
+
     /// Returns all tables that a chain of foreign keys connects with the related ones. `LOCK TABLES` extends its locks
     /// along such chains.
     pub(in crate::sql) async fn connected_tables(
