@@ -43,6 +43,18 @@ fn election_timeout_must_exceed_the_round_trip() {
 
 #[test]
 #[ignore = "long tier"]
+fn priorities_choose_the_next_primary() {
+    let file = |expected: u64| {
+        format!(
+            "priorities = [0, 100, 50]\n[[fault]]\nkind = 'crash'\nnodes = ['primary']\nlasts = '3s'\nprimary_among = [{expected}]"
+        )
+    };
+    check(&file(3), 0);
+    assert!(check(&file(1), 1).contains("primary_among"));
+}
+
+#[test]
+#[ignore = "long tier"]
 fn each_unmet_expectation_is_reported() {
     let text = "[[fault]]\nkind = 'crash'\nnodes = [2, 3]\nlasts = '2s'\nwrites_resume_within = '1s'\nwrites_stop = false\n\
         [[fault]]\nkind = 'freeze'\nnodes = ['primary']\nlasts = '2s'\nprimary_stays = true";

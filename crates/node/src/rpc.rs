@@ -19,7 +19,7 @@ pub(crate) fn require_node_caller<T>(request: Request<T>) -> Result<T, Status> {
             "without a [tls] section, this user may only read the status; run the command as root or as the node's user",
         )),
         false => Err(Status::permission_denied(
-            "this certificate may only read the status; use a node's certificate for this request",
+            "this certificate may only read the status; use an administrator's or a node's certificate for this request",
         )),
     }
 }

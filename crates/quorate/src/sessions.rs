@@ -69,7 +69,7 @@ struct SessionFilter {
     /// Only the sessions whose statement or transaction has lasted this long, such as 10s.
     #[arg(long, value_name = "TIME", value_parser = |text: &str| parse_duration(text).context("must be a duration such as 10s or 5m"))]
     longer_than: Option<Duration>,
-    /// Only the sessions that a switchover would close, including idle ones.
+    /// Only the sessions that cannot migrate, including idle ones.
     #[arg(long)]
     pinned: bool,
 }
@@ -108,12 +108,14 @@ async fn fetch(at: &NodeAddressArgs) -> anyhow::Result<SessionList> {
 
 async fn render(args: &SessionsArgs) -> anyhow::Result<String> {
     let mut list = fetch(&args.at).await?;
+    let count = list.sessions.len();
     list.sessions.retain(|one| args.filter.matches(one));
     if let Some(key) = args.by {
         let report = GroupReport::new(list, key);
         return args.output.render(&report, GroupReport::format);
     }
-    let report = SessionReport::new(list, args.all || args.filter.pinned);
+    let omitted = count - list.sessions.len();
+    let report = SessionReport::new(list, args.all || args.filter.pinned, omitted);
     args.output.render(&report, |it| it.format(args.full))
 }
 

@@ -40,6 +40,14 @@ async fn reaches_replicas_and_names_what_is_missing() {
 
     check_closed_read_is_not_repeated(&cluster, &proxy, primary).await;
 
+    let mut pinned = SqlClient::connect(proxy.read_only).await.expect("log in");
+    pinned
+        .run_all(&["CREATE TEMPORARY TABLE scratch (id INT)"])
+        .await;
+    cluster
+        .wait_for_session(|it| it["pinned_by"].is_string())
+        .await;
+
     // A lock on a replica blocks its applier, so its other readers wait for freshness.
     let mut reader = SqlClient::connect(proxy.read_only).await.expect("log in");
     let id = reader.value("SELECT @@server_id - 1000").await;

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 /// greeting first.
 const PROBE_REQUEST: &[u8] = b"GET / HTTP/1.1\r\nHost: quorate\r\nConnection: close\r\n\r\n";
 pub(crate) const NO_TLS: &str = "the port does not use TLS: omit --certs";
-const CERTIFICATE_REFUSED: &str = "the node refused the client certificate, which has expired or is from a former CA: \
+const CERTIFICATE_REFUSED: &str = "the node refused the client certificate, which has expired or is from another CA: \
     issue a new one with `quorate certs`";
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 

@@ -424,7 +424,7 @@ impl ClusterViewBuilder {
 /// Returns the status message for an unreachable node, given the age of its last report.
 fn unreachable_message(age: Option<Duration>) -> String {
     match age.map(|age| age.as_secs()) {
-        None => "no response since the reporting node started".to_owned(),
+        None => "no response since the responding node started".to_owned(),
         Some(0..2) => "the connection to the node failed".to_owned(),
         Some(seconds @ 2..120) => format!("no response for {seconds} s"),
         Some(seconds @ 120..7200) => format!("no response for {} min", seconds / 60),

@@ -47,7 +47,8 @@ impl PinnedSessions {
 
 /// Keeps one session's entries in [`PinnedSessions`] up to date, and removes them when dropped.
 pub(crate) struct PinnedSessionCountGuard<'b> {
-    all: &'b PinnedSessions,
+    /// `None` for a session that no switchover affects, which only notes its reason.
+    all: Option<&'b PinnedSessions>,
     session: Arc<SessionIdentity>,
     by_state: Option<&'static str>,
     by_user: Option<String>,
@@ -56,7 +57,7 @@ pub(crate) struct PinnedSessionCountGuard<'b> {
 }
 
 impl<'b> PinnedSessionCountGuard<'b> {
-    pub(crate) fn new(all: &'b PinnedSessions, session: Arc<SessionIdentity>) -> Self {
+    pub(crate) fn new(all: Option<&'b PinnedSessions>, session: Arc<SessionIdentity>) -> Self {
         Self {
             all,
             session,
@@ -68,7 +69,9 @@ impl<'b> PinnedSessionCountGuard<'b> {
 
     /// Records that the session's password is not cached, so it cannot log in to another server.
     pub(crate) fn mark_password_unknown(&mut self, user: &str) {
-        increment(&mut self.all.counts.lock().by_user, user.to_owned());
+        if let Some(all) = self.all {
+            increment(&mut all.counts.lock().by_user, user.to_owned());
+        }
         self.by_user = Some(user.to_owned());
         self.session.notes.lock().needs_password = true;
     }
@@ -86,14 +89,16 @@ impl<'b> PinnedSessionCountGuard<'b> {
             return;
         }
         self.session.notes.lock().pinned_by = state;
-        let mut counts = self.all.counts.lock();
-        if let Some(before) = self.by_state {
+        let before = std::mem::replace(&mut self.by_state, state);
+        let Some(mut counts) = self.all.map(|all| all.counts.lock()) else {
+            return;
+        };
+        if let Some(before) = before {
             decrement(&mut counts.by_state, &before);
         }
         if let Some(now) = state {
             increment(&mut counts.by_state, now);
         }
-        self.by_state = state;
     }
 }
 
@@ -101,8 +106,8 @@ impl Drop for PinnedSessionCountGuard<'_> {
     fn drop(&mut self) {
         self.by_login = None;
         self.set_reason(None);
-        if let Some(user) = &self.by_user {
-            decrement(&mut self.all.counts.lock().by_user, user);
+        if let Some((all, user)) = self.all.zip(self.by_user.as_ref()) {
+            decrement(&mut all.counts.lock().by_user, user);
         }
     }
 }
@@ -128,8 +133,8 @@ mod tests {
     #[test]
     fn counts_sessions_by_current_pin_reason() {
         let (all, passwords) = (PinnedSessions::default(), PasswordCache::default());
-        let mut first = PinnedSessionCountGuard::new(&all, Arc::default());
-        let mut second = PinnedSessionCountGuard::new(&all, Arc::default());
+        let mut first = PinnedSessionCountGuard::new(Some(&all), Arc::default());
+        let mut second = PinnedSessionCountGuard::new(Some(&all), Arc::default());
         second.mark_password_unknown("app");
         for session in [&mut first, &mut second] {
             session.set_reason(Some("a temporary table"));

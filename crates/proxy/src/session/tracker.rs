@@ -47,8 +47,8 @@ pub(super) struct SessionTracker<'p> {
     /// When the last command that expects a response was sent.
     pub(super) sent_at: Instant,
     pub(super) pause: SessionPause<'p>,
-    /// This session's entry in the counts of pinned sessions. `None` on the read-only port.
-    pin: Option<PinnedSessionCountGuard<'p>>,
+    /// This session's entry in the counts of pinned sessions.
+    pin: PinnedSessionCountGuard<'p>,
     /// Reports to fresh reads when this client may have learned of a commit. `None` on the
     /// read-only port.
     commit_notifier: Option<CommitNotifier>,
@@ -84,8 +84,10 @@ impl<'p> SessionTracker<'p> {
             sent_after: LogIndex(0),
             sent_at: Instant::now(),
             pause: SessionPause::new(proxy, port),
-            pin: is_writable
-                .then(|| PinnedSessionCountGuard::new(&proxy.migration.pinned, identity)),
+            pin: PinnedSessionCountGuard::new(
+                is_writable.then_some(&proxy.migration.pinned),
+                identity,
+            ),
             commit_notifier: is_writable.then(|| CommitNotifier::new(&proxy.commit_tracker)),
             programs: CachedWatch::new(proxy.parts.role.stored_programs()),
             announced_locks: Vec::new(),
@@ -189,15 +191,14 @@ impl<'p> SessionTracker<'p> {
 
     /// Counts the session as pinned if it could not log in again. This depends on the account lookup.
     pub(super) fn on_account_recorded(&mut self, account: &ClientAccount) {
-        if let Some(pin) = &mut self.pin
-            && self.proxy.parts.frontend.keeps_sessions
+        if self.proxy.parts.frontend.keeps_sessions
             && account
                 .credential(&self.proxy.migration.passwords)
                 .is_none()
         {
             match account.unsupported_plugin() {
-                Some(_) => pin.mark_plugin_unsupported(),
-                None => pin.mark_password_unknown(&account.login.user),
+                Some(_) => self.pin.mark_plugin_unsupported(),
+                None => self.pin.mark_password_unknown(&account.login.user),
             }
         }
     }
@@ -330,9 +331,8 @@ impl PumpHooks for SessionTracker<'_> {
         if is_stale || self.must_read_settings() || ignored_lag != self.ignores_lag() {
             self.query_needed.notify_one();
         }
-        if let Some(pin) = &mut self.pin {
-            pin.set_reason(self.state.pinned_by().map(SessionPinReason::label));
-        }
+        self.pin
+            .set_reason(self.state.pinned_by().map(SessionPinReason::label));
         self.update_activity();
     }
 }

@@ -78,15 +78,21 @@ pub(super) struct SessionReport {
     sessions: Vec<Session>,
     /// The number of idle sessions that are not listed.
     omitted_idle: usize,
+    omitted_by_filters: usize,
     gaps: Vec<String>,
 }
 
 impl SessionReport {
-    pub(super) fn new(SessionList { mut sessions, gaps }: SessionList, lists_idle: bool) -> Self {
+    pub(super) fn new(
+        SessionList { mut sessions, gaps }: SessionList,
+        lists_idle: bool,
+        omitted_by_filters: usize,
+    ) -> Self {
         let count = sessions.len();
         sessions.retain(|one| lists_idle || !one.is_idle());
         Self {
             omitted_idle: count - sessions.len(),
+            omitted_by_filters,
             sessions,
             gaps,
         }
@@ -128,6 +134,10 @@ impl SessionReport {
             let idle = count_sessions(self.omitted_idle);
             text +=
                 &format!("Not listed: {idle} without a statement or a transaction. Use --all.\n");
+        }
+        if self.omitted_by_filters > 0 {
+            let others = count_sessions(self.omitted_by_filters);
+            text += &format!("Not listed because of the filters: {others}.\n");
         }
         let blockers = self.sessions.iter();
         let blockers = blockers.filter(|one| one.blocks > 0 && !one.internal);
