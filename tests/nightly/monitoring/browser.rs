@@ -7,7 +7,7 @@ use quorate_tests::{Cluster, ClusterOptions, Signal, eventually};
 use quorate_types::NodeId;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
-use tokio::process::{ChildStdin, ChildStdout, Command};
+use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::time::{sleep, timeout};
 
 use crate::BINARY;
@@ -22,6 +22,7 @@ const LISTED_TIMES: &str =
 
 /// The browser exits when this is dropped.
 struct Page {
+    child: Child,
     input: ChildStdin,
     output: Lines<BufReader<ChildStdout>>,
     _home: tempfile::TempDir,
@@ -43,8 +44,14 @@ impl Page {
         Self {
             input: child.stdin.take().expect("stdin is piped"),
             output: BufReader::new(child.stdout.take().expect("stdout is piped")).lines(),
+            child,
             _home: home,
         }
+    }
+
+    async fn close(mut self) {
+        drop(self.input);
+        self.child.wait().await.expect("wait for the browser");
     }
 
     async fn evaluate(&mut self, expression: &str) -> Value {
@@ -152,5 +159,6 @@ async fn shows_what_its_node_has_observed() {
     check_events_equal_history(&cluster, node, &mut page).await;
     let text = page.evaluate("document.body.innerText").await;
     assert!(!text.to_string().contains('`'), "{text}");
+    page.close().await;
     cluster.stop();
 }

@@ -240,7 +240,10 @@ impl PeerWatcher {
             .map(|reason| format!("node {peer} {reason}"));
         self.consensus.set_peer_refusal(peer, refusal);
         match too_old.or_else(|| self.describe_other_cluster(&report)) {
-            None => self.failures = 0,
+            None => {
+                self.failures = 0;
+                self.context.address_book.set_responding(peer, true);
+            }
             // Its roles, settings and backups must not count.
             Some(message) => {
                 let view = NodeView {

@@ -21,6 +21,9 @@ pub(crate) struct AddressBook {
     state: OnceLock<watch::Receiver<Arc<AppliedState>>>,
     /// For each node, how often the address was rotated because the current one did not respond.
     rotations: Mutex<BTreeMap<NodeId, usize>>,
+    /// The address of each node's shared channel, and whether the node is responding there. While it is, Raft must dial the
+    /// same address, because nothing would rotate it again.
+    channels: Mutex<BTreeMap<NodeId, (Endpoint, bool)>>,
     /// Leader addresses that other nodes reported. A node that was offline may know only an
     /// outdated address. Initially, the recorded members that the configuration does not list.
     hints: Mutex<BTreeMap<NodeId, Endpoint>>,
@@ -37,6 +40,7 @@ impl AddressBook {
             config,
             state: OnceLock::new(),
             rotations: Mutex::default(),
+            channels: Mutex::default(),
         })
     }
 
@@ -85,6 +89,11 @@ impl AddressBook {
                 candidates.push(candidate);
             }
         }
+        if let Some((address, true)) = self.channels.lock().get(&node)
+            && candidates.contains(address)
+        {
+            return Some(address.clone());
+        }
         let rotation = self
             .rotations
             .lock()
@@ -93,6 +102,20 @@ impl AddressBook {
             .unwrap_or_default();
         let count = candidates.len().max(1);
         candidates.into_iter().nth(rotation % count)
+    }
+
+    /// Like [`Self::grpc`], for a new connection of the shared channel to `node`.
+    pub(crate) fn grpc_for_channel(&self, node: NodeId) -> Option<Endpoint> {
+        let address = self.grpc(node)?;
+        self.channels.lock().insert(node, (address.clone(), false));
+        Some(address)
+    }
+
+    /// Records whether `node` responds on the shared channel.
+    pub(crate) fn set_responding(&self, node: NodeId, is_responding: bool) {
+        if let Some((_, state)) = self.channels.lock().get_mut(&node) {
+            *state = is_responding;
+        }
     }
 
     /// Records an address for `node` that another node reported. A new address is tried first.
@@ -121,6 +144,7 @@ impl AddressBook {
 
     /// Switches to the next gRPC address of a node that does not respond, if it has more than one.
     pub(crate) fn rotate_address(&self, node: NodeId) {
+        self.set_responding(node, false);
         *self.rotations.lock().entry(node).or_default() += 1;
     }
 
@@ -204,6 +228,12 @@ dial = { grpc = "127.0.0.1:1", gate = "127.0.0.1:2" }
         book.rotate_address(NodeId(2));
         assert_eq!(book.grpc(NodeId(2)), tcp(7023));
         assert_eq!(book.gate(NodeId(2)), tcp(8023));
+        // A response that arrives after a rotation brings its address back.
+        assert_eq!(book.grpc_for_channel(NodeId(2)), tcp(7023));
+        book.rotate_address(NodeId(2));
+        book.set_responding(NodeId(2), true);
+        assert_eq!(book.grpc(NodeId(2)), tcp(7023));
+        book.rotate_address(NodeId(2));
         // A node that was offline learns the leader's address from its peers.
         book.add_hint(NodeId(2), "127.0.0.1:9023");
         assert_eq!(book.grpc(NodeId(2)), tcp(9023));

@@ -58,7 +58,7 @@ impl PeerClients {
         let channel = channels.entry(node).or_insert_with(|| {
             let book = self.book.clone();
             resolving_channel(self.net.clone(), self.tls.clone(), node, move || {
-                book.grpc(node)
+                book.grpc_for_channel(node)
             })
         });
         Some(channel.clone())
