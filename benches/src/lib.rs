@@ -3,7 +3,7 @@
 //! The `versus` binary starts three servers per system on this machine, runs sysbench against each
 //! system, and prints throughput and latency, or what clients notice of a fault.
 //! The `scale` binary measures Quorate alone, with many
-//! connections, many tables or a large log. See docs/develop/performance.md for results.
+//! connections, many tables or a large log. The `tools` binary times Quorate's commands beside other tools. See docs/develop/performance.md for results.
 //!
 //! # Invariants
 //! - All compared systems give the same guarantee: before the client gets its OK, the commit is on
@@ -31,8 +31,10 @@ mod steady;
 mod summary;
 mod system;
 mod table;
+mod tools;
 mod versus;
 mod workload;
 
 pub use scale::scale;
+pub use tools::tools;
 pub use versus::versus;

@@ -101,6 +101,11 @@ impl MachineNet {
         self.stall.set_message_limit(peer, bytes_max);
     }
 
+    /// Sets whether `peer` resets the connections that this machine opens to it.
+    pub(crate) fn set_resetting(&self, peer: std::net::IpAddr, resets: bool) {
+        self.stall.set_resetting(peer, resets);
+    }
+
     /// Returns the machine's clock reading at simulated time `now`. The clock stops during a
     /// freeze, and jumps forward afterwards.
     pub(crate) fn time(&self, now: Duration) -> Duration {
@@ -144,7 +149,7 @@ impl Net for MachineNet {
         let (host, port) = self.resolve(to)?;
         self.stall.wait_until_running().await;
         let stream = TcpStream::connect((host.as_str(), port)).await?;
-        finish_connect(self.stall.wrap(stream)).await
+        finish_connect(self.stall.wrap_outgoing(stream)).await
     }
 
     async fn listen(&self, endpoint: &Endpoint) -> Result<Listener> {

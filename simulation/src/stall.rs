@@ -7,7 +7,7 @@
 //! A link that drops large messages blocks connections in the same way: TCP would resend such a message forever, and
 //! deliver nothing that follows it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::io::Result;
 use std::net::IpAddr;
@@ -28,6 +28,8 @@ struct MachineFreezeState {
     since: Option<Duration>,
     /// The size of the largest message that reaches each host, for the hosts that have a limit.
     message_bytes_max: BTreeMap<IpAddr, usize>,
+    /// The hosts that reset the connections which this machine opens to them.
+    resetting: BTreeSet<IpAddr>,
     /// Tasks blocked by the freeze or by such a limit, in the order in which they blocked.
     waiting: Vec<Waker>,
 }
@@ -59,6 +61,14 @@ impl MachineFreezeSwitch {
         if previous.is_some() {
             wake_all(state);
         }
+    }
+
+    pub(crate) fn set_resetting(&self, peer: IpAddr, resets: bool) {
+        let resetting = &mut self.state().resetting;
+        match resets {
+            true => resetting.insert(peer),
+            false => resetting.remove(&peer),
+        };
     }
 
     fn poll(&self, context: &Context<'_>) -> Poll<()> {
@@ -101,6 +111,16 @@ impl MachineFreezeSwitch {
         FreezableStream {
             stream,
             stall: self.clone(),
+            dialed: None,
+        }
+    }
+
+    /// Like [`Self::wrap`], for a connection that this machine has opened.
+    pub(crate) fn wrap_outgoing(&self, stream: TcpStream) -> FreezableStream {
+        let dialed = stream.peer_addr().ok().map(|address| address.ip());
+        FreezableStream {
+            dialed,
+            ..self.wrap(stream)
         }
     }
 }
@@ -117,6 +137,7 @@ fn wake_all(mut state: MutexGuard<'_, MachineFreezeState>) {
 pub(crate) struct FreezableStream {
     stream: TcpStream,
     stall: MachineFreezeSwitch,
+    dialed: Option<IpAddr>,
 }
 
 impl AsyncRead for FreezableStream {
@@ -126,6 +147,12 @@ impl AsyncRead for FreezableStream {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<Result<()>> {
         ready!(self.stall.poll(context));
+        if self
+            .dialed
+            .is_some_and(|peer| self.stall.state().resetting.contains(&peer))
+        {
+            return Poll::Ready(Err(std::io::ErrorKind::ConnectionReset.into()));
+        }
         Pin::new(&mut self.stream).poll_read(context, buffer)
     }
 }

@@ -42,6 +42,22 @@ impl Cluster {
             .await
     }
 
+    /// Starts a new node, and makes it a learner.
+    pub async fn add_learner(&mut self, id: NodeId) {
+        let primary = self.wait_for_primary(PROMOTION_TIMEOUT).await;
+        self.add_node(id);
+        let ports = self.node(id).ports;
+        let add = format!(
+            "members add --id {id} --grpc 127.0.0.1:{} --gate 127.0.0.1:{}",
+            ports.grpc, ports.gate
+        );
+        let added = self
+            .run_command(primary, &Vec::from_iter(add.split(' ')))
+            .await;
+        added.expect("failed to add the node");
+        self.learners.insert(id);
+    }
+
     /// Switches the primary over to the node `to`, and waits until that node is the primary.
     pub async fn switch_over(&self, to: NodeId) {
         let target = to.to_string();

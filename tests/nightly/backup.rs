@@ -3,6 +3,7 @@
 mod archive_gap;
 mod encryption;
 mod full_disk;
+mod merged_replay;
 mod mixed_load;
 mod object_store;
 mod point_in_time;

@@ -8,6 +8,7 @@ mod definitions;
 mod key_ranges;
 mod marks;
 mod privileged_sessions;
+mod small_tables;
 mod unlogged_writes;
 mod verify_command;
 

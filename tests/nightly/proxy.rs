@@ -33,6 +33,7 @@ mod split_port_consistency;
 mod standalone;
 mod standalone_burst;
 mod standalone_changes;
+mod standalone_frozen;
 mod standalone_logins;
 mod standalone_trust;
 mod statement_retry;

@@ -4,6 +4,7 @@
 //! settings changed. `server` starts a private mysqld on a copy of the backup and replicates the
 //! archive into it. Both `quorate restore` and `quorate backup verify` use this module.
 
+mod applier;
 pub(crate) mod archive_log;
 pub(crate) mod compare;
 pub(crate) mod keyring;
@@ -16,11 +17,11 @@ pub(crate) mod time_zone;
 pub(crate) mod trial;
 
 use std::fs::File;
-use std::io::{self, Read as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use quorate_client::files::access::create_private_dir;
 use quorate_client::output::interrupt::{run_interruptible, unless_interrupted};
 use quorate_client::output::progress::{ProgressMeter, ProgressTotal, ProgressUnit};
@@ -38,7 +39,7 @@ use crate::replay::report::{DamagedFilesError, RestoredDataSummary};
 use crate::replay::restored_server::RestoredStartOptions;
 use crate::replay::server::{RestoreMysqldController, RestoreResult};
 use crate::replay::stages::BinlogReplayStages;
-use crate::store::manifest::BackupManifest;
+use crate::store::backup_file::ExtractError;
 use crate::store::restore_target::RestoreTarget;
 use crate::store::summary::BackupSummary;
 
@@ -46,8 +47,8 @@ use crate::store::summary::BackupSummary;
 pub(crate) const MYSQLD_OVERHEAD_BYTES: u64 = 256 << 20;
 /// Lock file that allows only one restore at a time in a work directory.
 const RESTORE_LOCK_FILE: &str = "restore.lock";
-/// Number of bytes copied between two progress updates and checks for cancellation.
-const COPY_CHUNK_BYTES: u64 = 64 << 20;
+/// The permissions that mysqld gives its files.
+const DATA_FILE_MODE: u32 = 0o640;
 
 /// A restored data directory that is still in its work directory.
 pub(crate) struct CompletedRestore {
@@ -84,11 +85,13 @@ pub(crate) async fn restore(
         system_time_zone: None,
     };
     let (installation, keyring) = keyring.apply(installation, &plan.backup.manifest).await?;
-    let plan = run_interruptible(move |cancelled| verify_files(plan, cancelled)).await??;
+    if !plan.problems.is_empty() {
+        return Err(run_interruptible(move |cancelled| list_damage(&plan, cancelled)).await?);
+    }
 
     // The path must be absolute, because mysqld runs in a different working directory.
     let work = RestoreWorkDir::new(&std::path::absolute(out)?)?;
-    let server = RestoreMysqldController::new(&work.path, installation, &plan.backup.manifest)?;
+    let server = RestoreMysqldController::new(&work.path, installation, &plan)?;
     // Stop a mysqld left behind by a restore that was killed.
     server.stop_any().await?;
     work.remove_datadir()?;
@@ -153,9 +156,8 @@ async fn find_mysqld(
     Ok(installation)
 }
 
-/// Verifies the checksums of all backup files. The error lists every missing or corrupt file of the
-/// backup and the archive.
-fn verify_files(plan: RestorePlan, cancelled: &AtomicBool) -> anyhow::Result<RestorePlan> {
+/// Returns the error that lists every missing or corrupt file of the backup and the archive.
+fn list_damage(plan: &RestorePlan, cancelled: &AtomicBool) -> anyhow::Error {
     let (mut progress, mut read) = (ProgressMeter::new(ProgressUnit::Bytes), 0);
     let manifest = &plan.backup.manifest;
     let total = ProgressTotal::Exact(manifest.total_bytes());
@@ -164,11 +166,8 @@ fn verify_files(plan: RestorePlan, cancelled: &AtomicBool) -> anyhow::Result<Res
         read += bytes;
         progress.update(read, total, |amount| format!("checked {amount}"));
     }));
-    if !problems.is_empty() {
-        let advice = plan.advice;
-        return Err(DamagedFilesError { problems, advice }.into());
-    }
-    Ok(plan)
+    let advice = plan.advice.clone();
+    DamagedFilesError { problems, advice }.into()
 }
 
 /// Copies the backup into the work directory and applies the planned transactions to it.
@@ -195,11 +194,10 @@ async fn build_datadir(
         format_size(free),
         format_size(needed)
     );
-    let (backup, data) = (plan.backup.clone(), work.datadir());
-    run_interruptible(move |cancelled| {
-        copy_backup(&backup.dir, &backup.manifest, &data, cancelled)
-    })
-    .await??;
+    let data = work.datadir();
+    let plan =
+        run_interruptible(move |cancelled| copy_backup(&plan, &data, cancelled).map(|()| plan))
+            .await??;
     let in_backup = plan.backup.manifest.guaranteed_gtids()?;
     // The backup may already have some of them, if they were committed while it was taken.
     eprintln!(
@@ -247,50 +245,36 @@ fn print_result(plan: &RestorePlan, result: &RestoreResult) {
     eprintln!("{}", result.comparison);
 }
 
-fn copy_backup(
-    backup: &Path,
-    manifest: &BackupManifest,
-    data: &Path,
-    cancelled: &AtomicBool,
-) -> anyhow::Result<()> {
+/// Copies the files of the backup, and verifies them on the way.
+fn copy_backup(plan: &RestorePlan, data: &Path, cancelled: &AtomicBool) -> anyhow::Result<()> {
+    let (backup, manifest) = (&plan.backup.dir, &plan.backup.manifest);
     create_private_dir(data)?;
     for dir in &manifest.folders {
         create_private_dir(&data.join(dir))?;
     }
     let (mut progress, mut copied) = (ProgressMeter::new(ProgressUnit::Bytes), 0);
     let total = ProgressTotal::Exact(manifest.total_bytes());
+    let mut on_read = |bytes| {
+        copied += bytes;
+        progress.update(copied, total, |amount| format!("copied {amount}"));
+    };
     for file in &manifest.files {
-        let (from, to) = (
-            BackupManifest::data_dir(backup).join(&file.path),
-            data.join(&file.path),
-        );
-        copy_file(&from, &to, cancelled, |bytes| {
-            copied += bytes;
-            progress.update(copied, total, |amount| format!("copied {amount}"));
-        })
-        .with_context(|| format!("failed to copy a backup file to {}", to.display()))?;
+        let to = data.join(&file.path);
+        let target = File::options()
+            .write(true)
+            .create_new(true)
+            .mode(DATA_FILE_MODE)
+            .open(&to);
+        let target = target.map_err(ExtractError::Write);
+        match target
+            .and_then(|mut target| file.extract(backup, &mut target, cancelled, &mut on_read))
+        {
+            Err(ExtractError::Damaged(_)) => return Err(list_damage(plan, cancelled)),
+            copied => copied
+                .with_context(|| format!("failed to copy a backup file to {}", to.display()))?,
+        }
     }
     Ok(())
-}
-
-/// Copies a file and its permissions, and calls `on_copied` with the size of each chunk.
-fn copy_file(
-    from: &Path,
-    to: &Path,
-    cancelled: &AtomicBool,
-    mut on_copied: impl FnMut(u64),
-) -> anyhow::Result<()> {
-    let (source, mut target) = (File::open(from)?, File::create(to)?);
-    target.set_permissions(source.metadata()?.permissions())?;
-    loop {
-        if cancelled.load(Ordering::Relaxed) {
-            bail!("interrupted");
-        }
-        match io::copy(&mut (&source).take(COPY_CHUNK_BYTES), &mut target)? {
-            0 => return Ok(()),
-            bytes => on_copied(bytes),
-        }
-    }
 }
 
 /// The temporary `<out>.partial` directory in which a restore builds the data directory. It is
@@ -375,9 +359,6 @@ impl Drop for RestoreWorkDir {
 
 #[cfg(test)]
 mod tests {
-    use std::fs::Permissions;
-    use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
-
     use super::*;
 
     #[test]
@@ -396,24 +377,5 @@ mod tests {
         );
         work.finish(&out).unwrap();
         check().unwrap();
-    }
-
-    #[test]
-    fn copies_large_file_in_chunks_with_its_permissions() {
-        let dir = tempfile::tempdir().unwrap();
-        let (from, to) = (dir.path().join("from"), dir.path().join("to"));
-        let source = File::create(&from).unwrap();
-        source.write_all_at(b"end", COPY_CHUNK_BYTES).unwrap();
-        source
-            .set_permissions(Permissions::from_mode(0o640))
-            .unwrap();
-        let mut chunks = Vec::new();
-        copy_file(&from, &to, &false.into(), |bytes| chunks.push(bytes)).unwrap();
-        assert_eq!(chunks, [COPY_CHUNK_BYTES, 3]);
-        let (copy, mut end) = (File::open(&to).unwrap(), [0; 3]);
-        copy.read_exact_at(&mut end, COPY_CHUNK_BYTES).unwrap();
-        assert_eq!(&end, b"end");
-        assert_eq!(copy.metadata().unwrap().permissions().mode() & 0o777, 0o640);
-        assert!(copy_file(&from, &to, &true.into(), |_| {}).is_err());
     }
 }

@@ -5,6 +5,7 @@
 //! `quorate backup` and `quorate archive` write this layout, and `crate::replay` reads it.
 
 pub(crate) mod archive;
+pub(crate) mod backup_file;
 pub(crate) mod checksums;
 pub(crate) mod expired;
 pub(crate) mod locks;
@@ -149,9 +150,8 @@ impl StoredBackup {
     /// Returns the first backup file that is missing or has the wrong size. File contents are not
     /// read.
     pub(crate) fn first_missing_file(&self) -> Option<PathBuf> {
-        let data = BackupManifest::data_dir(&self.dir);
         let files = self.manifest.files.iter();
-        let mut paths = files.map(|file| (data.join(&file.path), file.bytes));
+        let mut paths = files.map(|file| (file.stored_path(&self.dir), file.stored_bytes()));
         let is_missing = |(path, bytes): &(PathBuf, u64)| {
             let metadata = path.metadata();
             metadata.map_or(true, |metadata| metadata.len() != *bytes)

@@ -67,6 +67,8 @@ pub struct ScannedTransaction {
     /// transaction that it applied as a replica has a different checksum than on the original
     /// server.
     pub is_original: bool,
+    /// See [`GtidEvent::original_commit_us`].
+    pub original_commit_us: u64,
     pub class: RollbackEligibility,
 }
 
@@ -247,6 +249,7 @@ impl<R: Read> BinlogFileScanner<R> {
                     end: self.offset,
                     checksum: self.checksummer.finish(),
                     is_original: event.is_original(),
+                    original_commit_us: event.original_commit_us,
                     class: class?,
                 }))
             }

@@ -35,6 +35,7 @@ mod frame;
 mod gtid_event;
 mod hidden_copy;
 mod key_value;
+mod merge;
 mod origin;
 mod payload;
 mod recomputed;
@@ -79,6 +80,7 @@ pub use hidden_copy::{
     EquivalentAlter, HIDDEN_COPY_OFFSET, HIDDEN_COPY_THREAD_ID, replace_hidden_copy,
 };
 pub use key_value::KeyColumnValue;
+pub use merge::MergedTransaction;
 pub use origin::{COMMIT_MARKS, CommitTimeAndConnectionId};
 pub use recomputed::NondeterministicChanges;
 pub use rewrite::{

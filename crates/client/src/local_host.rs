@@ -3,6 +3,7 @@
 use std::net::Ipv6Addr;
 use std::path::PathBuf;
 
+use procfs::{Current, Meminfo};
 use quorate_config::Config;
 use quorate_mysqld::{InstallationSearchOptions, MysqlInstallation, MysqldSettings, default_cache};
 use quorate_net::{Net, TokioNet};
@@ -61,10 +62,41 @@ pub fn settings(config: &Config) -> anyhow::Result<MysqldSettings> {
     settings.buffer_pool_bytes = config.mysqld.buffer_pool;
     settings.replica_parallel_workers = config.mysqld.parallel_workers();
     settings.extra.clone_from(&config.mysqld.extra);
+    let free_bytes = config
+        .dir
+        .ancestors()
+        .find_map(|dir| quorate_storage::free_bytes(dir).ok());
+    settings.fit_redo_log(free_bytes.unwrap_or_default());
     if let Some(option) = settings.first_reserved_option() {
         anyhow::bail!("mysqld.extra: {option} is managed by Quorate and cannot be overridden");
     }
     Ok(settings)
+}
+
+/// Returns the memory limit of the container in bytes, with cgroup v2 or v1.
+pub fn container_memory_limit() -> Option<u64> {
+    let files = [
+        "/sys/fs/cgroup/memory.max",
+        "/sys/fs/cgroup/memory/memory.limit_in_bytes",
+    ];
+    let mut texts = files.iter().flat_map(std::fs::read_to_string);
+    // Without a limit, cgroup v2 shows `max`, and v1 a number close to `i64::MAX`.
+    texts
+        .next()?
+        .trim()
+        .parse()
+        .ok()
+        .filter(|bytes| *bytes < 1 << 60)
+}
+
+/// Returns the bytes of memory that no process uses at present, but at most the container's limit.
+pub fn available_memory() -> u64 {
+    let available = Meminfo::current()
+        .ok()
+        .and_then(|memory| memory.mem_available);
+    available
+        .unwrap_or_default()
+        .min(container_memory_limit().unwrap_or(u64::MAX))
 }
 
 /// Returns the kernel's host name.

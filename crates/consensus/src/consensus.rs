@@ -31,7 +31,7 @@ use crate::activity::ProposedBytes;
 use crate::candidacy::CandidateIdentity;
 use crate::config::{ConsensusConfig, RaftTimings};
 use crate::election_backoff::ElectionBackoff;
-use crate::elections::ElectionController;
+use crate::elections::{ElectionController, ElectionSwitches};
 use crate::error::{RaftRequestError, RaftStartError};
 use crate::fatal::FatalRaftError;
 use crate::lease::LeaderLease;
@@ -84,7 +84,7 @@ struct ConsensusInner {
     metrics: ConsensusMetrics,
     proposed_bytes: ProposedBytes,
     /// Whether the node is allowed to campaign once its startup vote delay has passed.
-    campaign_allowed: Arc<watch::Sender<bool>>,
+    elections: ElectionSwitches,
     sends_heartbeats: Arc<AtomicBool>,
     vote_delay_until: Option<Instant>,
     /// Set once a shutdown was requested, so that openraft's exit is not reported as fatal.
@@ -180,7 +180,13 @@ impl Consensus {
         };
         let stopping = ShutdownFlag::default();
         let sends_heartbeats = start_ticker(candidacy, config.timings, &monitor, &stopping);
-        let campaign_allowed = start_elections(candidacy, vote_delay_until, monitor, &stopping);
+        let elections = start_elections(
+            candidacy,
+            config.timings,
+            vote_delay_until,
+            monitor,
+            &stopping,
+        );
         let failed = writer.failure();
         let view = observer::spawn(
             &raft,
@@ -205,7 +211,7 @@ impl Consensus {
             fatal_tx,
             metrics: config.metrics,
             proposed_bytes: ProposedBytes::default(),
-            campaign_allowed,
+            elections,
             sends_heartbeats,
             vote_delay_until,
             stopping,
@@ -421,7 +427,7 @@ impl Consensus {
     /// Sets whether the node may campaign for leadership. The startup vote delay applies
     /// regardless.
     pub fn set_campaign_allowed(&self, enabled: bool) {
-        self.inner.campaign_allowed.send_replace(enabled);
+        self.inner.elections.is_allowed.send_replace(enabled);
     }
 
     /// Stops Raft, syncs the writes that were already requested, and releases the disk.
@@ -461,11 +467,13 @@ fn start_ticker(
 /// allows or forbids campaigning.
 fn start_elections(
     candidacy: CandidateIdentity,
+    timings: RaftTimings,
     vote_delay_until: Option<Instant>,
     monitor: RaftDirMonitor,
     stopping: &ShutdownFlag,
-) -> Arc<watch::Sender<bool>> {
+) -> ElectionSwitches {
     let elections = ElectionController {
+        timings,
         candidacy,
         raft: monitor.raft.clone(),
         network: monitor.network.clone(),

@@ -2,9 +2,10 @@
 //! that is safe (protocol 3.7).
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
+use openraft::Instant as _;
 use openraft::alias::WatchReceiverOf;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::Fatal;
@@ -13,6 +14,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::candidacy::{CandidateIdentity, STALE_SOLE_VOTER};
+use crate::config::RaftTimings;
 use crate::peer::RaftNetwork;
 use crate::raft_dir_state::RaftDirIntegrity;
 use crate::shutdown::ShutdownFlag;
@@ -26,12 +28,23 @@ const PEER_QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// The interval at which an election backoff is checked for its end.
 const BACKOFF_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// The other followers may have received the leader's last message slightly later, and refuse their votes for that much longer.
+const PROMISE_SKEW: Duration = Duration::from_millis(5);
+
+/// The inputs with which the owner of the Raft instance influences its campaigns.
+pub(crate) struct ElectionSwitches {
+    pub(crate) is_allowed: watch::Sender<bool>,
+    /// Signals that the leader's process is gone, with the number of followers that should stand before this one.
+    pub(crate) leader_exit: watch::Sender<u32>,
+}
+
 /// Task that enables openraft's elections only while this node may campaign.
 pub(crate) struct ElectionController {
     pub(crate) candidacy: CandidateIdentity,
     pub(crate) raft: Raft,
     pub(crate) network: RaftNetwork,
     pub(crate) peers: BTreeSet<NodeId>,
+    pub(crate) timings: RaftTimings,
     pub(crate) vote_delay_until: Option<Instant>,
     pub(crate) raft_dir_state: watch::Receiver<RaftDirIntegrity>,
 }
@@ -42,18 +55,23 @@ impl ElectionController {
     /// Elections are enabled while the switch is on and the node is eligible, but never before the
     /// startup vote delay has passed. They start out disabled (see
     /// `ConsensusConfig::to_openraft_config`).
-    pub(crate) fn spawn(self, stopping: &ShutdownFlag) -> Arc<watch::Sender<bool>> {
-        let (sender, allowed) = watch::channel(true);
+    pub(crate) fn spawn(self, stopping: &ShutdownFlag) -> ElectionSwitches {
+        let ((is_allowed, allowed), (leader_exit, exits)) =
+            (watch::channel(true), watch::channel(0));
         stopping.spawn(async move {
             // An error only means that openraft has stopped.
-            let _ = self.run(allowed).await;
+            let _ = self.run(allowed, exits).await;
         });
-        Arc::new(sender)
+        ElectionSwitches {
+            is_allowed,
+            leader_exit,
+        }
     }
 
     async fn run(
         self,
         mut allowed: watch::Receiver<bool>,
+        mut leader_exits: watch::Receiver<u32>,
     ) -> Result<(), Fatal<OpenraftTypeConfig>> {
         let mut is_stale = false;
         // There is no delay on the first start of a Raft directory, which cannot be a stale copy.
@@ -62,7 +80,7 @@ impl ElectionController {
             is_stale = self.is_stale_sole_voter().await?;
         }
         let (candidacy, mut server) = (self.candidacy, self.raft.server_metrics());
-        let mut raft_dir_state = self.raft_dir_state;
+        let (mut raft_dir_state, mut stands_at) = (self.raft_dir_state.clone(), None);
         loop {
             let is_intact = *raft_dir_state.borrow_and_update() == RaftDirIntegrity::Intact;
             let (backoff, now) = (&self.network.backoff, Instant::now());
@@ -72,13 +90,22 @@ impl ElectionController {
             // Runs inside openraft's core task, so no entry can be appended between the check and
             // the switch.
             let raft = self.raft.clone();
-            let request = self.raft.external_request(move |state| {
+            let request = self.raft.with_raft_state(move |state| {
                 let is_sole_voter = candidacy.is_sole_voter(state.membership_state.effective());
                 let enable =
                     is_allowed && candidacy.may_campaign(state) && !(is_stale && is_sole_voter);
                 raft.runtime_config().elect(enable);
+                enable
             });
-            request.await?;
+            let is_enabled = request.await?;
+            let is_due = stands_at.take_if(|at| *at <= Instant::now()).is_some();
+            // This is only a pre-vote, which every node refuses for as long as its promise to the leader holds.
+            if is_due
+                && is_enabled
+                && self.leader_silence().await? >= Some(self.timings.election_max)
+            {
+                self.raft.trigger().elect(true).await?;
+            }
             tokio::select! {
                 biased;
                 alive = wait_for_change(&mut allowed, &mut server, &mut raft_dir_state) => {
@@ -88,8 +115,37 @@ impl ElectionController {
                 }
                 () = backoff.started.notified() => {}
                 () = tokio::time::sleep(BACKOFF_POLL_INTERVAL), if may_hold => {}
+                Some(()) = OptionFuture::from(stands_at.map(tokio::time::sleep_until)) => {}
+                Ok(()) = leader_exits.changed() => {
+                    let rank = *leader_exits.borrow();
+                    stands_at = self.early_campaign_time(rank).await?.or(stands_at);
+                }
             }
         }
+    }
+
+    /// Returns the time since the last message of the leader, or `None` if this node follows none.
+    async fn leader_silence(&self) -> Result<Option<Duration>, Fatal<OpenraftTypeConfig>> {
+        let heard_at = self.raft.with_raft_state(|state| {
+            state
+                .vote_last_modified()
+                .filter(|_| state.vote_ref().committed)
+        });
+        Ok(heard_at.await?.map(|at| at.elapsed()))
+    }
+
+    /// Returns when this node succeeds a leader that has exited, without the random timeout that keeps the followers
+    /// apart. Their ranks do that instead. Returns `None` if that time has passed.
+    async fn early_campaign_time(
+        &self,
+        rank: u32,
+    ) -> Result<Option<Instant>, Fatal<OpenraftTypeConfig>> {
+        let wait = self.timings.election_max + PROMISE_SKEW + self.timings.heartbeat / 2 * rank;
+        let remaining = self
+            .leader_silence()
+            .await?
+            .and_then(|silence| wait.checked_sub(silence));
+        Ok(remaining.map(|remaining| Instant::now() + remaining))
     }
 
     /// Returns whether this node is the only voter in its log, although a peer has applied later

@@ -14,6 +14,7 @@ pub(crate) mod unlogged;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
 use crate::child::path_option;
@@ -28,6 +29,16 @@ pub(crate) const SERVER_PID_FILE: &str = "mysqld.pid";
 /// once per row event, so larger events mean fewer scans. The price is paid by identical rows in such a table, whose
 /// cost grows with the square of their number in one event.
 const ROW_EVENT_BYTES: u64 = 256 << 10;
+
+/// MySQL's default for `innodb_redo_log_capacity`, and the most that Quorate chooses. Crash recovery grows with it.
+const REDO_LOG_BYTES: RangeInclusive<u64> = 100 << 20..=4 << 30;
+/// The options with which users size the redo log.
+const REDO_LOG_OPTIONS: [&str; 4] = [
+    "innodb_dedicated_server",
+    "innodb_log_file_size",
+    "innodb_log_files_in_group",
+    "innodb_redo_log_capacity",
+];
 
 /// Returns the default for `replica_parallel_workers`: two per core, because workers wait for disk
 /// syncs, but at least MySQL's default of 4 and at most 16. More workers would take CPU time from
@@ -51,6 +62,8 @@ pub struct MysqldSettings {
     pub socket: PathBuf,
     pub max_connections: u32,
     pub buffer_pool_bytes: u64,
+    /// `None` keeps MySQL's default. See [`Self::fit_redo_log`].
+    pub redo_log_bytes: Option<u64>,
     pub performance_schema: bool,
     pub replica_parallel_workers: u32,
     /// Additional `name=value` options from the user, which are passed last.
@@ -68,10 +81,25 @@ impl MysqldSettings {
             socket,
             max_connections: 1000,
             buffer_pool_bytes: 128 << 20,
+            redo_log_bytes: None,
             performance_schema: true,
             replica_parallel_workers: default_parallel_workers(),
             extra: Vec::new(),
         }
+    }
+
+    /// Gives the redo log a quarter of the buffer pool, unless `extra` sizes it, but at most a tenth of the free disk space.
+    /// With a small redo log, each checkpoint writes the same index pages again.
+    pub fn fit_redo_log(&mut self, free_disk_bytes: u64) {
+        let is_configured = self.extra.iter().any(|option| {
+            let name = OptionName::parse(option);
+            REDO_LOG_OPTIONS.iter().any(|known| name.matches(known))
+        });
+        let wanted = (self.buffer_pool_bytes / 4).min(*REDO_LOG_BYTES.end());
+        // With a power of two, the free space seldom makes two starts or two nodes differ.
+        let affordable = 1 << (free_disk_bytes / 10).max(1).ilog2();
+        let bytes = wanted.min(affordable) >> 20 << 20;
+        self.redo_log_bytes = (!is_configured && bytes > *REDO_LOG_BYTES.start()).then_some(bytes);
     }
 
     /// Returns the first option in `extra` that would change a setting reserved for Quorate, if any.
@@ -176,6 +204,10 @@ impl MysqldSettings {
             path_option("datadir", datadir),
             path_option("pid-file", &datadir.join(SERVER_PID_FILE)),
         ]);
+        argv.extend(
+            self.redo_log_bytes
+                .map(|bytes| number("loose-innodb-redo-log-capacity", bytes)),
+        );
         let extra = self.extra.iter();
         for option in
             extra.filter(|option| !OptionName::parse(option).is_ignored() && !is_redundant(option))
@@ -233,6 +265,30 @@ pub fn validate_variables(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn redo_log_fits_the_pool_the_disk_and_the_options() {
+        for (pool_mib, free_gib, option, expected_mib) in [
+            (128, 1000, "", None),
+            (2048, 1000, "", Some(512)),
+            (100_000, 1000, "", Some(4096)),
+            (100_000, 15, "", Some(1024)),
+            (100_000, 1, "", None),
+            (2048, 0, "", None),
+            (2048, 1000, "--loose-innodb-redo-log-capacity=1G", None),
+            (2048, 1000, "innodb_log_file_size=1G", None),
+        ] {
+            let mut settings = MysqldSettings::new(1, 1, PathBuf::new());
+            (settings.buffer_pool_bytes, settings.extra) =
+                (pool_mib << 20, vec![option.to_owned()]);
+            settings.fit_redo_log(free_gib << 30);
+            assert_eq!(
+                settings.redo_log_bytes.map(|bytes| bytes >> 20),
+                expected_mib,
+                "{pool_mib} {free_gib} {option}"
+            );
+        }
+    }
 
     fn valid_variables() -> BTreeMap<String, String> {
         let mut variables = BTreeMap::new();

@@ -241,6 +241,7 @@ pub(crate) fn start_proxy<N: Net>(
         table_changes: services.table_changes.clone(),
     };
     let (proxy, handle) = Proxy::new(ProxyDependencies {
+        instance: context.node(),
         net: Arc::new(net.clone()),
         role: Arc::new(context.serving.clone()),
         gate_resolver: context.clone(),

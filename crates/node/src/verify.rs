@@ -1,5 +1,4 @@
-//! Consistency checks: compares the tables of the primary with those of the replicas, one table at
-//! a time.
+//! Consistency checks: compares the tables of the primary with those of the replicas.
 //!
 //! Equal GTID sets do not prove equal rows, so the servers compare checksums. There are three kinds
 //! of check: `quorate verify` on request, the continuous background check (`background`), and the
@@ -32,6 +31,7 @@ mod repair;
 mod replica;
 mod results;
 mod retained_data;
+mod small_tables;
 mod snapshot;
 mod table_compare;
 mod throttle;
@@ -54,6 +54,7 @@ use self::error::{NotPrimaryError, ServeChecksumError, ServerQueryError};
 use self::findings::{ComparisonStart, Findings};
 use self::progress::VerifyReplySender;
 use self::results::{TableComparison, TableComparisonResult};
+use self::small_tables::SmallTableBatches;
 use self::snapshot::ChecksumSessionFactory;
 use crate::core::context::NodeContext;
 use crate::core::server::ServerHandle;
@@ -252,9 +253,12 @@ impl ConsistencyChecker {
         let mut session = self.session().await.map_err(unavailable)?;
         let tables = with_listing_timeout(session.base_tables()).await;
         let tables = self.without_ignored(tables.map_err(unavailable)?);
-        // The sizes serve only to report progress, so the check also runs without them.
-        let sizes = with_timeout(session.table_sizes()).await;
-        let mut replies = VerifyReplySender::new(replies, sizes.unwrap_or_default());
+        // The check also runs without the sizes, but reports no progress and is slower.
+        let sizes = with_listing_timeout(session.table_sizes())
+            .await
+            .unwrap_or_default();
+        let mut batches = SmallTableBatches::new(sizes.clone());
+        let mut replies = VerifyReplySender::new(replies, sizes);
         drop(session);
         let (replicas, skipped) = self.select_replicas();
         replies.send_all(skipped).await;
@@ -264,10 +268,20 @@ impl ConsistencyChecker {
             .collect();
         for attempts_left in (0..TABLE_ATTEMPTS).rev() {
             let mut retries = Vec::new();
-            for (table, nodes) in pending {
+            for (at, (table, nodes)) in pending.iter().enumerate() {
                 let guard = self.locks.table.lock().await;
-                let start = self.begin_comparison().map_err(unavailable)?;
-                let mut outcomes = self.compare_table(&table, &nodes).await;
+                if let Some(batch) =
+                    batches.next_batch(pending[at..].iter().map(|(table, _)| &table.name))
+                {
+                    batches.compare(self, batch, nodes).await;
+                }
+                let (start, mut outcomes) = match batches.visit(&table.name) {
+                    Some(equal) => (equal.start, equal.into_outcomes(&table.name)),
+                    None => {
+                        let start = self.begin_comparison().map_err(unavailable)?;
+                        (start, self.compare_table(table, nodes).await)
+                    }
+                };
                 let elapsed = start.at.elapsed();
                 drop(guard);
                 replies.mark_done(&table.name);
@@ -278,7 +292,7 @@ impl ConsistencyChecker {
                     let failed = outcomes.extract_if(.., |outcome| !outcome.result.is_compared());
                     let nodes: Vec<_> = failed.map(|outcome| outcome.node).collect();
                     if !nodes.is_empty() {
-                        retries.push((table, nodes));
+                        retries.push((table.clone(), nodes));
                     }
                 }
                 self.publish(start, &outcomes).await;
@@ -287,7 +301,7 @@ impl ConsistencyChecker {
             if retries.is_empty() {
                 break;
             }
-            pending = retries;
+            (pending, batches) = (retries, SmallTableBatches::default());
             tokio::time::sleep(TABLE_RETRY_DELAY).await;
         }
         let mut definitions = self.compare_definitions(&replicas).await;

@@ -83,7 +83,10 @@ pub use shared_requests::SharedRequests;
 pub use sql::setting_readers::SettingReaders;
 pub use sql::split::local_views::{ServerDependentViewNames, ViewDefinition};
 pub use sql::stored_programs::StoredPrograms;
-pub use standalone::{ProxyPortService, STANDALONE, address_of_proxy};
+pub use standalone::{
+    PROXY_SILENCE_TIMEOUT, ProxyPortService, STANDALONE, address_of_proxy, is_proxy_instance,
+    proxy_instance,
+};
 pub use traits::{
     AccountVerifier, AlterTicketIssuer, CancelledStatements, ClusterWatch, CommitOutcomes,
     CommitTicket, CommitTicketIssuer, ConnectionClass, ConnectionPermit, Interruptions,

@@ -1,6 +1,7 @@
 //! The parts of the protocol between a standalone proxy and a node that are not gRPC (decision 13).
 
 use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
 
 use quorate_net::{BoxIo, ClusterTls, Endpoint};
 use quorate_types::NodeId;
@@ -11,6 +12,10 @@ use crate::packets::frames::write;
 
 /// The node ID of a proxy that runs beside an application. No node has it.
 pub const STANDALONE: NodeId = NodeId::ZERO;
+/// The gate closes the sessions of a proxy that is frozen for this long, as TCP does for one whose machine is gone.
+pub const PROXY_SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Distinguishes the instance ID of a proxy from the ID of a node.
+const INSTANCE_BIT: u64 = 1 << 63;
 /// The preferred source address of connections to mysqld. It is not 127.0.0.1, which has Quorate's own accounts.
 pub(crate) const LOOPBACK_SUBSTITUTE: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 254, 254, 254));
 
@@ -52,6 +57,17 @@ pub fn address_of_proxy(peer: Option<IpAddr>) -> Option<IpAddr> {
             peer
         }
     })
+}
+
+/// Returns the ID by which a gate relates a standalone proxy's sessions to its signs of life.
+#[must_use]
+pub fn proxy_instance(random: u32) -> NodeId {
+    NodeId(INSTANCE_BIT | u64::from(random))
+}
+
+#[must_use]
+pub fn is_proxy_instance(id: NodeId) -> bool {
+    id.0 & INSTANCE_BIT != 0
 }
 
 /// Names the process with the ID `node` in a message for clients.

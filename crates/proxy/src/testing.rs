@@ -557,6 +557,7 @@ pub(crate) fn gate_parts(
 
 pub(crate) fn proxy_parts(net: &impl Net, role: &FakeRole, node: NodeId) -> ProxyDependencies {
     ProxyDependencies {
+        instance: node,
         net: Arc::new(net.clone()),
         role: Arc::new(role.clone()),
         gate_resolver: Arc::new(FakeGateAddresses(gate_port)),

@@ -22,6 +22,7 @@ pub(crate) struct RemoteCluster {
     pub(crate) members: watch::Sender<BTreeMap<NodeId, Option<Endpoint>>>,
     pub(crate) view: watch::Sender<Arc<ClusterView>>,
     pub(crate) programs: watch::Sender<Arc<StoredPrograms>>,
+    pub(crate) instance: NodeId,
     /// Set once the ports serve clients.
     pub(crate) ports: OnceLock<ProxyHandle>,
 }
@@ -31,8 +32,9 @@ fn set_if_changed<T: PartialEq>(sender: &watch::Sender<T>, value: T) {
 }
 
 impl RemoteCluster {
-    pub(crate) fn new(net: Arc<dyn StreamConnector>, tls: Option<ClusterTls>) -> Self {
+    pub(crate) fn new(net: Arc<dyn StreamConnector>, tls: Option<ClusterTls>, random: u32) -> Self {
         Self {
+            instance: quorate_proxy::proxy_instance(random),
             net,
             tls,
             reports: watch::Sender::default(),
@@ -120,6 +122,7 @@ impl RemoteCluster {
     pub(crate) fn own_report(&self) -> ProxyReport {
         let ports = self.ports.get();
         ProxyReport {
+            instance: self.instance.0,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             sessions: ports.map_or(0, |ports| ports.drain().open_connections() as u64),
             pinned_sessions: ports

@@ -116,7 +116,7 @@ impl StandaloneProxy {
         random: u32,
     ) -> Result<Self, ProxyStartError> {
         let (port_tls, tls) = config.load_tls()?;
-        let cluster = Arc::new(RemoteCluster::new(net, tls));
+        let cluster = Arc::new(RemoteCluster::new(net, tls, random));
         let (mut registry, is_ready, mut tasks) =
             (Registry::default(), Gauge::default(), JoinSet::new());
         let metrics = ProxyMetrics::new(&mut registry);
@@ -285,6 +285,7 @@ fn new_proxy(
         tls: cluster.tls.clone(),
         frontend,
         node: STANDALONE,
+        instance: cluster.instance,
         local_gate: None,
         settings: ProxySettings {
             connection_wait: Duration::from_millis(settings.connection_wait_ms),

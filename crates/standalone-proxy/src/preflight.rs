@@ -40,7 +40,7 @@ pub async fn preflight(
         }
     };
     let (cluster, mut probes) = (
-        Arc::new(RemoteCluster::new(Arc::new(net), tls)),
+        Arc::new(RemoteCluster::new(Arc::new(net), tls, 0)),
         NodeProbes::new(),
     );
     probe(&cluster, config.nodes.clone(), &mut probes).await;

@@ -321,9 +321,8 @@ async fn receive(
         if !was_connected {
             tracing::info!(%node, %address, "connected to node");
         }
-        let report = Some(cluster.own_report());
-        replies
-            .send_if_modified(|reply| std::mem::replace(&mut reply.report, report) != reply.report);
+        // This is also the sign of life without which the node closes this proxy's sessions.
+        replies.send_modify(|reply| reply.report = Some(cluster.own_report()));
         if let Some(request) = update.sessions {
             report_sessions(cluster, node, request, client.clone());
         }

@@ -98,6 +98,19 @@ impl Cluster {
         }
     }
 
+    /// Resets the connections that `from` opens to `to`, as a firewall may. Those in the other direction keep working.
+    pub fn reset_connections(&mut self, from: NodeId, to: NodeId) {
+        self.record(&format!(
+            "FAULT reset the connections from n{from} to n{to}"
+        ));
+        self.set_resetting(from, to, true);
+    }
+
+    fn set_resetting(&self, from: NodeId, to: NodeId, resets: bool) {
+        let net = self.world.with(|state| state.nets[&from].clone());
+        net.set_resetting(self.sim.lookup(sidecar_host(to)), resets);
+    }
+
     /// Heals the link between two nodes: ends partitions, added latency and message loss, and
     /// delivers withheld messages.
     pub fn heal_link(&mut self, a: NodeId, b: NodeId) {
@@ -110,6 +123,8 @@ impl Cluster {
         });
         set_node_latency(&self.sim, a, b, latency);
         self.set_message_limit(a, b, None);
+        self.set_resetting(a, b, false);
+        self.set_resetting(b, a, false);
         let (a, b) = (sidecar_host(a), sidecar_host(b));
         self.sim.release(a.as_str(), b.as_str());
         self.sim.repair(a.as_str(), b.as_str());

@@ -8,6 +8,7 @@ mod auto_bootstrap;
 mod clones;
 mod crashes;
 mod disks;
+mod elections;
 mod fault_tolerance;
 mod large_servers;
 mod limping;
@@ -360,6 +361,16 @@ pub const SCENARIOS: &[Scenario] = &[
         "only-the-server-dies",
         "leadership moves immediately when the primary's mysqld dies",
         servers::only_mysqld_dies,
+    ),
+    Scenario::new(
+        "leader-exits",
+        "a follower stands as soon as its promise to a leader that refuses connections has ended",
+        elections::leader_exits,
+    ),
+    Scenario::new(
+        "live-leader-resets-connections",
+        "R21: refused connections shorten no promise to the leader",
+        elections::live_leader_resets_connections,
     ),
     Scenario::new(
         "capture-is-cut-off",

@@ -136,6 +136,8 @@ async fn back_up_encrypted_tables(root: &Path, backups: &Path) -> Vec<String> {
         "create",
         backups.to_str().expect("a UTF-8 path"),
         "--json",
+        // Compression would hide readable rows from the test.
+        "--no-compress",
     ];
     let report = cluster
         .run_command(primary, &create)

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use quorate_tests::{Cluster, ClusterOptions, Signal, SqlClient};
+use quorate_tests::{Cluster, ClusterOptions, Signal, SqlClient, eventually};
 use quorate_types::NodeId;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::BINARY;
 
@@ -81,6 +81,50 @@ async fn new_primary_survives_a_slow_account_statement() {
         .await;
         assert_eq!(cluster.node(primary).mysqld_pid(), pid);
     }
+    cluster.stop();
+}
+
+/// The node then has no session with which to ping the server, for longer than greetings alone would count.
+#[tokio::test(flavor = "multi_thread")]
+async fn open_sessions_work_while_all_logins_are_blocked() {
+    let mut options = ClusterOptions::default();
+    options.timing += "probe_interval_ms = 100\nprobe_timeout_ms = 300\n";
+    let cluster = Cluster::start("watchdog-logins", BINARY, options).await;
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
+    let (node, mut session) = (cluster.node(primary), cluster.connect(primary).await);
+    let (pid, mut locker, mut creator) = (node.mysqld_pid(), node.root().await, node.root().await);
+    let mut killer = node.root().await;
+    session.run_all(&["SELECT 1"]).await;
+    // The statement waits for this row while it holds the lock that logins need.
+    locker
+        .run_all(&["BEGIN", "SELECT 1 FROM mysql.user FOR UPDATE"])
+        .await;
+    let read_meanwhile = async {
+        let is_blocked = async || {
+            timeout(
+                Duration::from_secs(1),
+                SqlClient::connect_root(&node.socket()),
+            )
+            .await
+            .is_err()
+        };
+        assert!(eventually(TIMEOUT, is_blocked).await, "logins still work");
+        killer.kill_idle_control_sessions().await;
+        for _ in 0..50 {
+            session
+                .run_within("SELECT 1", PRIMARY_STALL)
+                .await
+                .expect("the open session works");
+            sleep(Duration::from_millis(500)).await;
+        }
+        locker.run_all(&["ROLLBACK"]).await;
+    };
+    let (created, ()) = tokio::join!(
+        creator.run_within("CREATE USER late", 2 * TIMEOUT),
+        read_meanwhile
+    );
+    created.expect("the statement succeeds");
+    assert_eq!(node.mysqld_pid(), pid);
     cluster.stop();
 }
 

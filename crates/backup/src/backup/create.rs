@@ -46,6 +46,10 @@ pub(super) struct BackupCreateArgs {
     /// delete the oldest backups, even if --keep needs them. The newest intact one is never deleted.
     #[arg(long, requires = "keep")]
     pub(super) prune_if_full: bool,
+    /// Store the files as they are, for storage that deduplicates or compresses. A tar archive is
+    /// never compressed.
+    #[arg(long)]
+    pub(super) no_compress: bool,
     #[command(flatten)]
     pub(super) output: OutputArgs,
 }

@@ -229,7 +229,7 @@ impl PrunePlan {
     /// Returns the total size of the expired backups and archive files.
     fn size_bytes(&self) -> u64 {
         let backups = self.backups.iter();
-        let backup_bytes: u64 = backups.map(|backup| backup.manifest.total_bytes()).sum();
+        let backup_bytes: u64 = backups.map(|backup| backup.manifest.stored_bytes()).sum();
         backup_bytes + self.files.iter().map(|(_, bytes)| bytes).sum::<u64>()
     }
 

@@ -47,6 +47,9 @@ pub(super) struct ScheduleArgs {
     /// Retention policy, as for `quorate backup create`.
     #[arg(long, value_name = "TIME|NUMBER")]
     keep: RetentionPolicy,
+    /// Store the files as they are, as for `quorate backup create`.
+    #[arg(long)]
+    no_compress: bool,
     /// The mysqld binary for trial restores, as for `quorate restore`.
     #[arg(long, env = "QUORATE_MYSQLD", value_name = "PATH")]
     mysqld: Option<PathBuf>,
@@ -152,6 +155,7 @@ async fn run_job(args: &ScheduleArgs, job: ScheduledJob) -> anyhow::Result<()> {
                 rate: None,
                 keep: Some(args.keep),
                 prune_if_full: true,
+                no_compress: args.no_compress,
                 output,
             };
             create::run(&args).await?;

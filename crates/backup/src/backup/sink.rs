@@ -1,6 +1,5 @@
 //! Destinations for the files of a backup: a directory, or a tar stream on standard output.
 
-use std::fs::File;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -11,6 +10,7 @@ use quorate_client::files::access::{OWNER_ONLY_MODE, create_private_dir};
 use quorate_mysqld::{FileLock, sync_dir};
 use quorate_storage::free_bytes;
 
+use crate::store::backup_file::BackupFileWriter;
 use crate::store::manifest::{BackupManifest, DATA_DIR, MANIFEST_FILE};
 use crate::store::{PARTIAL_SUFFIX, backup_name, cluster_dir, partial_backups};
 
@@ -25,7 +25,8 @@ pub(super) trait BackupSink {
     /// Starts a file of `bytes` bytes. `path` is relative to the data directory.
     fn start_file(&mut self, path: &str, bytes: u64) -> anyhow::Result<()>;
     fn write(&mut self, data: &[u8]) -> anyhow::Result<()>;
-    fn finish_file(&mut self) -> anyhow::Result<()>;
+    /// Returns the stored size of the file if it was compressed.
+    fn finish_file(&mut self) -> anyhow::Result<Option<u64>>;
     /// Writes the manifest, which completes the backup, and returns the backup's name. No other
     /// call may follow. Updates `manifest` to what was stored.
     fn finish(&mut self, manifest: &mut BackupManifest) -> anyhow::Result<String>;
@@ -33,14 +34,18 @@ pub(super) trait BackupSink {
 
 /// The reserved destination of a backup: a locked directory or standard output.
 pub(super) enum BackupDestination {
-    Directory { dir: PathBuf, lock: FileLock },
+    Directory {
+        dir: PathBuf,
+        lock: FileLock,
+        compresses: bool,
+    },
     Stdout,
 }
 
 impl BackupDestination {
     /// Reserves the destination, so that only one backup at a time writes to a directory. Call this
     /// before asking a node to clone its data, which is expensive.
-    pub(super) fn reserve(out: &Path, cluster: &str) -> anyhow::Result<Self> {
+    pub(super) fn reserve(out: &Path, cluster: &str, compresses: bool) -> anyhow::Result<Self> {
         if out == Path::new("-") {
             return Ok(Self::Stdout);
         }
@@ -55,7 +60,11 @@ impl BackupDestination {
                 dir.display()
             )
         })?;
-        Ok(Self::Directory { dir, lock })
+        Ok(Self::Directory {
+            dir,
+            lock,
+            compresses,
+        })
     }
 
     /// Opens a sink for a backup of `bytes` bytes. `manifest` is the manifest, still without its file
@@ -67,9 +76,11 @@ impl BackupDestination {
     ) -> anyhow::Result<Box<dyn BackupSink>> {
         Ok(match self {
             Self::Stdout => Box::new(TarSink::new(io::stdout(), manifest)?),
-            Self::Directory { dir, lock } => {
-                Box::new(DirectorySink::new(dir, lock, manifest, bytes)?)
-            }
+            Self::Directory {
+                dir,
+                lock,
+                compresses,
+            } => Box::new(DirectorySink::new(dir, lock, compresses, manifest, bytes)?),
         })
     }
 }
@@ -80,13 +91,15 @@ struct DirectorySink {
     _lock: FileLock,
     dir: PathBuf,
     partial: PathBuf,
-    open: Option<(PathBuf, File)>,
+    compresses: bool,
+    open: Option<BackupFileWriter>,
 }
 
 impl DirectorySink {
     fn new(
         dir: PathBuf,
         lock: FileLock,
+        compresses: bool,
         manifest: &BackupManifest,
         bytes: u64,
     ) -> anyhow::Result<Self> {
@@ -108,6 +121,7 @@ impl DirectorySink {
             _lock: lock,
             dir,
             partial,
+            compresses,
             open: None,
         };
         create_private_dir(&sink.partial.join(DATA_DIR))?;
@@ -119,30 +133,28 @@ impl DirectorySink {
 }
 
 impl BackupSink for DirectorySink {
-    fn start_file(&mut self, path: &str, _: u64) -> anyhow::Result<()> {
-        let path = self.partial.join(DATA_DIR).join(path);
-        let file = File::create_new(&path);
-        let file = file.with_context(|| format!("failed to create {}", path.display()))?;
-        self.open = Some((path, file));
+    fn start_file(&mut self, path: &str, bytes: u64) -> anyhow::Result<()> {
+        self.open = Some(BackupFileWriter::create(
+            &self.partial,
+            path,
+            bytes,
+            self.compresses,
+        )?);
         Ok(())
     }
 
     fn write(&mut self, data: &[u8]) -> anyhow::Result<()> {
-        let (path, file) = self
-            .open
+        self.open
             .as_mut()
-            .context("no backup file is open for writing")?;
-        file.write_all(data)
-            .with_context(|| format!("failed to write {}", path.display()))
+            .context("no backup file is open for writing")?
+            .write(data)
     }
 
-    fn finish_file(&mut self) -> anyhow::Result<()> {
-        let (path, file) = self
-            .open
+    fn finish_file(&mut self) -> anyhow::Result<Option<u64>> {
+        self.open
             .take()
-            .context("no backup file is open for writing")?;
-        file.sync_all()
-            .with_context(|| format!("failed to sync {}", path.display()))
+            .context("no backup file is open for writing")?
+            .finish()
     }
 
     fn finish(&mut self, manifest: &mut BackupManifest) -> anyhow::Result<String> {
@@ -279,9 +291,9 @@ impl<W: Write> BackupSink for TarSink<W> {
             .context("failed to write the backup to standard output")
     }
 
-    fn finish_file(&mut self) -> anyhow::Result<()> {
+    fn finish_file(&mut self) -> anyhow::Result<Option<u64>> {
         match self.open.take() {
-            Some((0, bytes)) => Ok(self.pad(bytes)?),
+            Some((0, bytes)) => Ok(self.pad(bytes).map(|()| None)?),
             _ => bail!("a backup file is smaller than its announced size"),
         }
     }
@@ -309,7 +321,8 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let manifest = manifest(&[("app/t.ibd", b"rows")]);
         let open = |bytes| {
-            BackupDestination::reserve(root.path(), &manifest.cluster)?.into_sink(&manifest, bytes)
+            BackupDestination::reserve(root.path(), &manifest.cluster, false)?
+                .into_sink(&manifest, bytes)
         };
         let write = || {
             let mut sink = open(4).unwrap();

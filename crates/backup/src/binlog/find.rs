@@ -6,7 +6,6 @@ mod unsearched;
 
 use std::fs::File;
 use std::ops::RangeInclusive;
-use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
@@ -27,7 +26,7 @@ use self::unsearched::{UnsearchedPeriod, UnsearchedReason};
 use crate::store::BackupStore;
 use crate::store::archive::{ArchiveCatalog, ArchiveWatermark};
 use crate::store::restore_target::RestoreTarget;
-use crate::store::scan::{BinlogTransactionRange, scan_past_corruption};
+use crate::store::scan::{BinlogTransactionRange, ForwardReader, scan_past_corruption};
 
 const READ_BYTES: usize = 1 << 20;
 const STATEMENT_CHARS_MAX: usize = 200;
@@ -174,9 +173,10 @@ fn search_file(
     if let Some(damage) = &damage {
         eprintln!("warning: {} is corrupt {damage}", path.display());
     }
+    let mut reader = ForwardReader::new(&file);
     for span in &spans {
         for search in searches.iter_mut() {
-            if let Some(found) = read_changes(&file, span, &search.table)? {
+            if let Some(found) = read_changes(&mut reader, span, &search.table)? {
                 search.has_rows |=
                     found.rows.inserted + found.rows.updated + found.rows.deleted > 0;
                 search.ranking.add(found);
@@ -190,15 +190,13 @@ fn search_file(
 }
 
 fn read_changes(
-    file: &File,
+    reader: &mut ForwardReader<'_>,
     span: &BinlogTransactionRange,
     table: &ChangeTrackedTable,
 ) -> anyhow::Result<Option<FoundTransaction>> {
     let mut scanner = ChangedKeyScanner::counting(table, span.algorithm);
     for start in (span.start..span.end).step_by(READ_BYTES) {
-        let mut bytes = vec![0; READ_BYTES.min(usize::try_from(span.end - start)?)];
-        file.read_exact_at(&mut bytes, start)?;
-        scanner.push(&bytes)?;
+        scanner.push(&reader.read(start, READ_BYTES.min(usize::try_from(span.end - start)?))?)?;
     }
     let ChangedRowCounts {
         inserted,

@@ -1,30 +1,37 @@
 //! Presents archive files as a `CommittedLog`, so that a feed can serve them and the restored
 //! mysqld can replicate them like any replica.
 
+use std::collections::BTreeMap;
 use std::fs::File;
-use std::os::unix::fs::FileExt as _;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quorate_binlog::{ChecksumAlgorithm, MergedTransaction};
 use quorate_mysqld::EventHistory;
 use quorate_replication::CommittedLog;
 use quorate_types::{
-    AcceptedEntry, AcceptedTransaction, BinlogSource, Epoch, GtidSet, LeaderId, LogId, LogIndex,
-    LogReadError, NodeId, ReadIndexError, Term, Transaction, TransactionFragmentCursor,
+    AcceptedEntry, AcceptedTransaction, BinlogSource, Epoch, Gtid, GtidSet, LeaderId, LogId,
+    LogIndex, LogReadError, NodeId, ReadIndexError, Term, Transaction, TransactionFragmentCursor,
     TransactionReadBatch, error_chain,
 };
 use tokio::sync::watch;
 
 use super::plan::ArchiveFileRange;
 use crate::store::archive::current_path;
-use crate::store::scan::{BinlogTransactionRange, read_format_description, scan_past_corruption};
+use crate::store::scan::{
+    BinlogTransactionRange, ForwardReader, read_format_description, scan_past_corruption,
+};
 
 /// Number of low bits of a `LogIndex` that hold the byte offset. The high bits hold the file
 /// number, starting at 1.
 const OFFSET_BITS: u32 = 40;
 /// Chunk size for reading a large transaction.
 const CHUNK_BYTES: usize = 1 << 20;
+/// Merged transactions are applied one at a time. A larger transaction gains more from running in parallel than from
+/// saving its commit.
+const MERGED_MEMBER_BYTES_MAX: u64 = 8 << 10;
+const MERGED_BYTES_MAX: u64 = 512 << 10;
 
 /// A `CommittedLog` over the planned ranges of the archive files. It serves nothing after the
 /// restore target.
@@ -37,6 +44,16 @@ pub(crate) struct ArchiveTransactionSource {
     /// The first read error. The restore checks it, because the replica would otherwise retry
     /// forever.
     failure: Arc<OnceLock<String>>,
+    merging: Option<Arc<TransactionMerging>>,
+}
+
+/// The state of a source that merges small transactions. The result depends only on the files and on `executed`, so a
+/// server that reconnects gets the same runs again, and the feed skips those that it has.
+struct TransactionMerging {
+    /// The transactions that the server had when the source was created.
+    executed: GtidSet,
+    /// The members of each run that was read, by the GTID that stands for it.
+    runs: Mutex<BTreeMap<Gtid, GtidSet>>,
 }
 
 /// The archive file that is currently being read, with the positions of its planned transactions.
@@ -68,16 +85,13 @@ pub(super) fn replay_event_statuses(
     files: &[ArchiveFileRange],
     known: &GtidSet,
 ) -> std::io::Result<()> {
-    let mut bytes = Vec::new();
     for planned in files {
         let (file, spans) = planned
             .open_and_scan()
             .or_else(|_| planned.open_and_scan())?;
+        let mut reader = ForwardReader::new(&file);
         for span in spans.iter().filter(|span| !known.contains(span.gtid)) {
-            let len = usize::try_from(span.end - span.start).unwrap_or(usize::MAX);
-            bytes.resize(len.min(CHUNK_BYTES), 0);
-            file.read_exact_at(&mut bytes, span.start)?;
-            history.apply(&bytes);
+            history.apply(&reader.read(span.start, span.len().min(CHUNK_BYTES))?);
         }
     }
     Ok(())
@@ -103,7 +117,31 @@ impl ArchiveTransactionSource {
             applied: Arc::new(watch::Sender::new(end)),
             current: Arc::default(),
             failure: Arc::default(),
+            merging: None,
         }
+    }
+
+    /// Merges runs of small transactions that are not in `executed`. The server then gets only one GTID of each run,
+    /// so the caller must give it those that [`Self::take_merged`] returns.
+    pub(crate) fn with_merging(self, executed: GtidSet) -> Self {
+        let runs = Mutex::default();
+        let merging = Some(Arc::new(TransactionMerging { executed, runs }));
+        Self { merging, ..self }
+    }
+
+    /// Returns the GTIDs that are missing from `executed`, although the server has applied their rows.
+    pub(crate) fn take_merged(&self, executed: &GtidSet) -> GtidSet {
+        let mut applied = GtidSet::new();
+        if let Some(merging) = &self.merging {
+            merging.runs.lock().retain(|gtid, members| {
+                let is_applied = executed.contains(*gtid);
+                if is_applied {
+                    applied.union(members);
+                }
+                !is_applied
+            });
+        }
+        applied.difference(executed)
     }
 
     /// Returns the first error that occurred while reading the archive, if any.
@@ -161,20 +199,82 @@ impl ArchiveTransactionSource {
             });
         };
         let mut batch = TransactionReadBatch::default();
-        let mut bytes = 0;
-        let first = open.spans.partition_point(|span| span.start < offset);
-        for span in &open.spans[first..] {
+        let (mut bytes, mut reader) = (0, ForwardReader::new(&open.file));
+        let mut spans = &open.spans[open.spans.partition_point(|span| span.start < offset)..];
+        while let Some(span) = spans.first() {
             if bytes > 0 && bytes >= bytes_max {
                 batch.next = encode_index(number, span.start);
                 return Ok(batch);
             }
-            let entry = open.entry(span, bytes_max)?;
+            let merged = self
+                .merging
+                .as_ref()
+                .map(|merging| merging.merge(&mut reader, spans));
+            let (transaction, count) = match merged.transpose()?.flatten() {
+                Some(merged) => merged,
+                None => (open.transaction(&mut reader, span, bytes_max)?, 1),
+            };
+            let entry = AcceptedEntry {
+                settings: quorate_types::TransactionSettings::new(),
+                index: encode_index(number, span.start),
+                epoch: open.epoch(),
+                source: open.source.clone(),
+                transactions: vec![transaction],
+            };
             bytes += entry.bytes();
             batch.entries.push(entry);
+            spans = &spans[count..];
         }
         batch.next = encode_index(number + 1, 0);
         Ok(batch)
     }
+}
+
+impl TransactionMerging {
+    /// Returns the run at the start of `spans` and its length, or `None` if the first transaction stays alone.
+    fn merge(
+        &self,
+        reader: &mut ForwardReader<'_>,
+        spans: &[BinlogTransactionRange],
+    ) -> std::io::Result<Option<(AcceptedTransaction, usize)>> {
+        let (mut run, mut count) = (None::<MergedTransaction>, 0);
+        for span in spans.iter().take_while(|span| {
+            span.algorithm == ChecksumAlgorithm::Crc32
+                && span.end - span.start <= MERGED_MEMBER_BYTES_MAX
+                && span.end - spans[0].start <= MERGED_BYTES_MAX
+                && !self.executed.contains(span.gtid)
+        }) {
+            let events = reader.read(span.start, span.len())?;
+            let has_joined = match &mut run {
+                Some(run) => run.push(&events),
+                None => {
+                    run = MergedTransaction::start(&events);
+                    run.is_some()
+                }
+            };
+            if !has_joined {
+                break;
+            }
+            count += 1;
+        }
+        let (Some(run), [_, .., last]) = (run, &spans[..count]) else {
+            return Ok(None);
+        };
+        let mut members = GtidSet::new();
+        for span in &spans[..count] {
+            members.insert(span.gtid);
+        }
+        self.runs.lock().insert(last.gtid, members);
+        Ok(Some((complete(last.gtid, run.into_events()), count)))
+    }
+}
+
+fn complete(gtid: Gtid, events: Bytes) -> AcceptedTransaction {
+    AcceptedTransaction::Complete(Transaction {
+        gtid,
+        checksum: 0,
+        events,
+    })
 }
 
 impl OpenArchivedBinlog {
@@ -189,43 +289,19 @@ impl OpenArchivedBinlog {
         Epoch(LogId { leader, index })
     }
 
-    fn entry(
+    fn transaction(
         &self,
+        reader: &mut ForwardReader<'_>,
         span: &BinlogTransactionRange,
         bytes_max: usize,
-    ) -> std::io::Result<AcceptedEntry> {
-        let BinlogTransactionRange {
-            gtid, start, end, ..
-        } = *span;
-        let at = encode_index(self.number, start);
-        let len = usize::try_from(end - start).unwrap_or(usize::MAX);
-        let transaction = if len > bytes_max {
-            let last = encode_index(self.number, end - 1);
-            AcceptedTransaction::Fragmented(TransactionFragmentCursor::new(
-                gtid,
-                self.epoch(),
-                at..=last,
-            ))
-        } else {
-            AcceptedTransaction::Complete(Transaction {
-                gtid,
-                checksum: 0,
-                events: self.read_bytes(start, len)?,
-            })
-        };
-        Ok(AcceptedEntry {
-            settings: quorate_types::TransactionSettings::new(),
-            index: at,
-            epoch: self.epoch(),
-            source: self.source.clone(),
-            transactions: vec![transaction],
-        })
-    }
-
-    fn read_bytes(&self, start: u64, len: usize) -> std::io::Result<Bytes> {
-        let mut bytes = vec![0; len];
-        self.file.read_exact_at(&mut bytes, start)?;
-        Ok(bytes.into())
+    ) -> std::io::Result<AcceptedTransaction> {
+        if span.len() <= bytes_max {
+            return Ok(complete(span.gtid, reader.read(span.start, span.len())?));
+        }
+        let range = encode_index(self.number, span.start)..=encode_index(self.number, span.end - 1);
+        Ok(AcceptedTransaction::Fragmented(
+            TransactionFragmentCursor::new(span.gtid, self.epoch(), range),
+        ))
     }
 }
 
@@ -264,7 +340,9 @@ impl CommittedLog for ArchiveTransactionSource {
             return Ok(Vec::new());
         };
         let remaining = usize::try_from(last + 1 - start).unwrap_or(usize::MAX);
-        let part = self.record_failure(open.read_bytes(start, remaining.min(CHUNK_BYTES)))?;
+        let part = self.record_failure(
+            ForwardReader::new(&open.file).read(start, remaining.min(CHUNK_BYTES)),
+        )?;
         unread.next = encode_index(number, start + part.len() as u64);
         Ok(vec![part])
     }

@@ -1,17 +1,21 @@
 //! Compares restored tables with the checksums recorded in the backup.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use futures_util::future::try_join_all;
+use parking_lot::Mutex;
 use quorate_client::output::progress::{ProgressMeter, ProgressTotal, ProgressUnit};
 use quorate_mysqld::AdminSession;
 use serde::Serialize;
 
-use crate::store::checksums::BackupChecksums;
+use crate::store::checksums::{BackupChecksums, BackupTableChecksum};
 
 /// Timeout for computing a table's checksum. It can be long because nothing else uses this mysqld.
 const CHECKSUM_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+const SESSIONS_MAX: usize = 8;
 const ER_BAD_DB_ERROR: u16 = 1049;
 const ER_NO_SUCH_TABLE: u16 = 1146;
 
@@ -85,42 +89,49 @@ impl fmt::Display for ChecksumComparison {
     }
 }
 
-/// Computes the checksum of each table in `checksums`, in one snapshot, and compares it with the
+/// Computes the checksum of each table in `checksums` on a server that commits nothing, and compares it with the
 /// recorded one.
 pub(crate) async fn compare_checksums(
-    mut session: AdminSession,
+    log_in: impl AsyncFn() -> anyhow::Result<AdminSession>,
     checksums: &BackupChecksums,
 ) -> anyhow::Result<ChecksumComparison> {
+    let mut session = log_in().await?;
     let same_gtid_set = session.gtid_executed().await? == checksums.executed()?;
     // The sizes serve only to report progress, so the comparison also runs without them.
     let sizes = session.table_sizes().await.unwrap_or_default();
     let total = ProgressTotal::Approximate(sizes.values().sum());
-    let (mut progress, mut done_bytes) = (ProgressMeter::new(ProgressUnit::Bytes), 0_u64);
-    session.begin_snapshot(CHECKSUM_TIMEOUT).await?;
-    let mut comparison = ChecksumComparison::default();
-    for (number, table) in checksums.tables.iter().enumerate() {
-        progress.update(done_bytes, total, |amount| {
-            format!(
-                "compared {number} of {} tables: {amount}",
-                checksums.tables.len()
-            )
-        });
+    let (progress, count) = (
+        Mutex::new(ProgressMeter::new(ProgressUnit::Bytes)),
+        checksums.tables.len(),
+    );
+    // The largest tables are last in the list, and must start first.
+    let unread = Mutex::new(checksums.tables.iter().rev());
+    let done = Mutex::new((0_u64, BTreeMap::new()));
+    let read_tables = async || {
+        let mut session = log_in().await?;
+        session.begin_snapshot(CHECKSUM_TIMEOUT).await?;
+        for name in std::iter::from_fn(|| unread.lock().next()).map(BackupTableChecksum::name) {
+            let actual = match session.checksum_and_release(&name).await {
+                Err(error) if error.has_code(&[ER_BAD_DB_ERROR, ER_NO_SUCH_TABLE]) => None,
+                actual => Some(
+                    actual.with_context(|| format!("failed to read the restored table {name}"))?,
+                ),
+            };
+            let (bytes, found) = &mut *done.lock();
+            *bytes += sizes.get(&name).copied().unwrap_or_default();
+            found.insert(name, actual);
+            progress.lock().update(*bytes, total, |amount| {
+                format!("compared {} of {count} tables: {amount}", found.len())
+            });
+        }
+        anyhow::Ok(())
+    };
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    try_join_all((0..cores.min(SESSIONS_MAX)).map(|_| read_tables())).await?;
+    let (mut comparison, (_, mut found)) = (ChecksumComparison::default(), done.into_inner());
+    for table in &checksums.tables {
         let name = table.name();
-        done_bytes += sizes.get(&name).copied().unwrap_or_default();
-        let actual = match session.checksum_and_release(&name).await {
-            // The table does not exist in the restored data.
-            Err(error)
-                if matches!(
-                    error.server_code(),
-                    Some(ER_BAD_DB_ERROR | ER_NO_SUCH_TABLE)
-                ) =>
-            {
-                None
-            }
-            actual => {
-                Some(actual.with_context(|| format!("failed to read the restored table {name}"))?)
-            }
-        };
+        let actual = found.remove(&name).flatten();
         if actual.as_ref() == Some(&table.rows) {
             comparison.matching += 1;
         } else if same_gtid_set {

@@ -3,44 +3,33 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::Arc;
-use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
-use quorate_client::output::progress::{ProgressMeter, ProgressTotal, ProgressUnit};
+use anyhow::{Context, ensure};
+use quorate_client::local_host::available_memory;
 use quorate_config::Secrets;
 use quorate_mysqld::{
-    AdminSession, CONTROL_USER, DatadirStateFile, EventHistory, FEED_USER, Host,
-    InternalAccountPasswords, LocalMysqldManager, LocalMysqldOptions, MysqlInstallation,
-    MysqldSettings, ReplicaRowFormatRequirement, ReplicationSource, ReplicationStatus,
-    ScheduledEvent, SharedSettings, TIME_ZONE_KEY, TemplateDatadir, TemporaryServer, affects_apply,
-    ensure_stopped, is_shared_setting, remove_orphaned_schema_dirs, startup_options,
-    with_replica_overrides,
+    AdminSession, CONTROL_USER, DatadirStateFile, EventHistory, Host, InternalAccountPasswords,
+    LocalMysqldManager, LocalMysqldOptions, MysqlInstallation, MysqldSettings, ScheduledEvent,
+    SharedSettings, TIME_ZONE_KEY, TemplateDatadir, TemporaryServer, affects_apply, ensure_stopped,
+    is_shared_setting, remove_orphaned_schema_dirs, startup_options, with_replica_overrides,
 };
-use quorate_net::{Endpoint, Net, TokioNet};
-use quorate_replication::{ApplierWorkarounds, BinlogServerOptions, Feed, FeedMetrics};
+use quorate_net::TokioNet;
 use quorate_schema_change::ForeignKeyCutover;
 use quorate_storage::free_bytes;
-use quorate_types::{GtidSet, Secret, Uuid, error_chain};
-use tokio::task::JoinHandle;
-use tokio::time::Instant;
+use quorate_types::{GtidSet, error_chain};
 
-use super::archive_log::{ArchiveTransactionSource, replay_event_statuses};
+use super::applier::ArchiveApplier;
+use super::archive_log::replay_event_statuses;
 use super::compare::{ChecksumComparison, compare_checksums};
 use super::keyring::{ensure_has_keys, with_keyring_advice};
-use super::stages::{BinlogReplayStage, BinlogReplayStages};
+use super::plan::RestorePlan;
+use super::stages::BinlogReplayStages;
 use super::time_zone::ensure_time_zone_exists;
 use crate::store::manifest::BackupManifest;
 
 /// The `server_id` of the temporary mysqld. It only has to differ from the feed's.
 const SERVER_ID: u32 = 1;
-const FEED_SERVER_ID: u32 = 2;
-const BUFFER_POOL_BYTES: u64 = 512 << 20;
-const POLL_INTERVAL: Duration = Duration::from_millis(300);
-/// Time without an applied transaction after which the restore checks for a full disk.
-const STALL_THRESHOLD: Duration = Duration::from_secs(10);
-/// Free space below which the disk counts as full, since mysqld extends some files in large steps.
-const MIN_FREE_BYTES: u64 = 64 << 20;
+const BUFFER_POOL_BYTES_MIN: u64 = 512 << 20;
 /// Limit on the relay log, which could otherwise grow to the size of the entire archive.
 const MAX_RELAY_LOG_BYTES: u64 = 1 << 30;
 /// Lock wait timeout, in seconds, for setting `super_read_only=ON`. No other session exists that
@@ -62,6 +51,18 @@ struct RunningMysqld {
     startup_settings: (Option<String>, Vec<String>),
     /// The scheduled events as they were before this start disabled them.
     events: Vec<ScheduledEvent>,
+    /// The state of Quorate's accounts after this start has reset their passwords.
+    accounts: Vec<String>,
+}
+
+/// Disables the scheduled events, and returns them as they were before.
+async fn disable_events(session: &mut AdminSession) -> anyhow::Result<Vec<ScheduledEvent>> {
+    #[expect(clippy::disallowed_methods, reason = "the server belongs to no node")]
+    session.set_writable().await?;
+    let events = session.scheduled_events().await?;
+    session.disable_events().await?;
+    session.set_read_only(LOCK_WAIT_SECS).await?;
+    Ok(events)
 }
 
 impl RunningMysqld {
@@ -86,46 +87,30 @@ pub(crate) struct RestoreResult {
     pub(crate) unknown_events: Vec<String>,
 }
 
-/// The progress of the replay across all of its stages.
-struct ReplayProgress {
-    meter: ProgressMeter,
-    /// The transactions to apply from the archive.
-    to_apply: GtidSet,
-}
-
-impl ReplayProgress {
-    fn new(stages: &[BinlogReplayStage], in_backup: &GtidSet) -> Self {
-        let to_apply = stages
-            .last()
-            .map(|last| last.required_gtids.difference(in_backup));
-        Self {
-            meter: ProgressMeter::new(ProgressUnit::Transactions),
-            to_apply: to_apply.unwrap_or_default(),
-        }
-    }
-
-    fn update(&mut self, executed: &GtidSet) {
-        let applied = self.to_apply.intersection(executed).count();
-        let total = ProgressTotal::Exact(self.to_apply.count());
-        self.meter
-            .update(applied, total, |amount| format!("applied {amount}"));
-    }
-}
-
 impl RestoreMysqldController {
     /// Prepares a mysqld with the data directory `work/mysql`. Its socket, log and PID file are in
     /// `work` too.
     pub(crate) fn new(
         work: &Path,
         installation: MysqlInstallation,
-        manifest: &BackupManifest,
+        plan: &RestorePlan,
     ) -> anyhow::Result<Self> {
+        let manifest = &plan.backup.manifest;
+        let archive_bytes: u64 = plan.files.iter().map(|file| file.end).sum();
         let mut settings = MysqldSettings::new(SERVER_ID, 0, work.join("mysqld.sock"));
-        settings.buffer_pool_bytes = BUFFER_POOL_BYTES;
+        // A trial restore may share its machine with a node.
+        let useful_bytes = manifest.total_bytes() + archive_bytes;
+        settings.buffer_pool_bytes = useful_bytes
+            .min(available_memory() / 4)
+            .max(BUFFER_POOL_BYTES_MIN);
         let fixed = manifest.settings.iter();
         settings
             .extra
             .extend(fixed.map(|(name, value)| format!("{name}={value}")));
+        let spare_bytes = free_bytes(work)
+            .unwrap_or_default()
+            .saturating_sub(useful_bytes + archive_bytes);
+        settings.fit_redo_log(spare_bytes.min(archive_bytes.saturating_mul(10)));
         let host = LocalMysqldManager::new(LocalMysqldOptions {
             installation,
             seed: TemplateDatadir::from_dir(work.join("no-seed")),
@@ -176,35 +161,41 @@ impl RestoreMysqldController {
         // replayed `CREATE DATABASE` fail.
         remove_orphaned_schema_dirs(&self.host, &mut running.session).await?;
         let mut comparison = ChecksumComparison::default();
-        let mut progress = ReplayProgress::new(&stages.stages, &initial_gtids);
+        let required = stages
+            .stages
+            .last()
+            .unwrap_or(first)
+            .required_gtids
+            .difference(&initial_gtids);
+        // Merging saves CPU time, but only parallel transactions hide the waits for a disk.
+        let merges = manifest.total_bytes() <= self.settings.buffer_pool_bytes;
+        let mut applier =
+            ArchiveApplier::new(self.host.datadir(), &self.secrets.feed, required, merges);
         for stage in &stages.stages {
             if running.startup_settings != restart_only_settings(&stage.settings) {
                 running.stop().await?;
                 running = self.start(&stage.settings).await?;
             }
-            self.apply_stage(
-                &mut running.session,
-                stage,
-                &backup_upper_bound,
-                &mut progress,
-            )
-            .await?;
+            apply_shared_settings(&mut running.session, &stage.settings).await?;
+            applier
+                .apply(&mut running.session, stage, &backup_upper_bound)
+                .await?;
             if let Some(checksums) = manifest.proof.as_ref().filter(|_| stage.compare_checksums) {
-                let session = running
-                    .server
-                    .log_in(&TokioNet, CONTROL_USER, &self.secrets.control)
-                    .await?;
-                comparison = compare_checksums(session, checksums).await?;
+                let log_in = async || {
+                    Ok(running
+                        .server
+                        .log_in(&TokioNet, CONTROL_USER, &self.secrets.control)
+                        .await?)
+                };
+                comparison = compare_checksums(log_in, checksums).await?;
             }
         }
         ForeignKeyCutover::complete_after_restore(&mut running.session).await?;
         let executed = running.session.gtid_executed().await?;
-        running.stop().await?;
-        // Replayed statements may have changed the passwords of Quorate's accounts. Restart once
-        // more, so that the init file resets them and those of the original cluster stop working.
-        let mut running = self.start(&stages.settings).await?;
-        let events = std::mem::take(&mut running.events);
-        running.stop().await?;
+        if applier.has_merged {
+            running.session.purge_old_binlogs().await?;
+        }
+        let events = self.finish(running, &stages.settings).await?;
         let unknown_events =
             self.record_events(initial_events, manifest, &stages, &events, &executed)?;
         self.host.remove_init_file()?;
@@ -216,6 +207,27 @@ impl RestoreMysqldController {
             options: startup_options(&stages.settings).collect(),
             settings: non_default_settings(stages.settings, &defaults),
         })
+    }
+
+    /// Shuts mysqld down, so that the passwords of the original cluster no longer work. Returns the scheduled events.
+    async fn finish(
+        &self,
+        mut running: RunningMysqld,
+        cluster: &SharedSettings,
+    ) -> anyhow::Result<Vec<ScheduledEvent>> {
+        // Replayed statements may have changed Quorate's accounts, which only the init file can always reset.
+        let accounts = running.session.node_account_states().await;
+        let events = if accounts.is_ok_and(|accounts| accounts == running.accounts)
+            && running.startup_settings == restart_only_settings(cluster)
+        {
+            disable_events(&mut running.session).await?
+        } else {
+            running.stop().await?;
+            running = self.start(cluster).await?;
+            std::mem::take(&mut running.events)
+        };
+        running.stop().await?;
+        Ok(events)
     }
 
     /// Leaves the status of the restored `events` in the data directory, for the primary of a new cluster. Returns the
@@ -247,37 +259,6 @@ impl RestoreMysqldController {
         Ok(unknown.map(ScheduledEvent::quoted_name).collect())
     }
 
-    /// Applies one stage: sets its settings, then replicates its transactions from the archive.
-    async fn apply_stage(
-        &self,
-        session: &mut AdminSession,
-        stage: &BinlogReplayStage,
-        backup_upper_bound: &GtidSet,
-        progress: &mut ReplayProgress,
-    ) -> anyhow::Result<()> {
-        apply_shared_settings(session, &stage.settings).await?;
-        if stage.files.is_empty() {
-            return Ok(());
-        }
-        let mut accepted = backup_upper_bound.clone();
-        accepted.union(&stage.required_gtids);
-        let log = ArchiveTransactionSource::new(stage.files.clone(), accepted.clone());
-        let feed = ArchiveBinlogServer::start(log.clone(), &self.secrets.feed).await?;
-        session
-            .start_replication(&feed.source, ReplicaRowFormatRequirement::Any)
-            .await?;
-        let executed = self
-            .wait_until_applied(session, &stage.required_gtids, &log, &feed, progress)
-            .await?;
-        session.stop_replication_and_reset().await?;
-        let later = executed.difference(&accepted);
-        ensure!(
-            later.is_empty(),
-            "the backup contains transactions that were committed after the restore target: {later}"
-        );
-        Ok(())
-    }
-
     /// Starts mysqld with throwaway passwords and with the cluster's time zone and startup options.
     /// Scheduled events are disabled.
     async fn start(&self, cluster: &SharedSettings) -> anyhow::Result<RunningMysqld> {
@@ -298,6 +279,7 @@ impl RestoreMysqldController {
         settings.extra.extend(startup_options.iter().cloned());
         settings.extra.extend([
             "event-scheduler=OFF".to_owned(),
+            "loose-innodb-log-writer-threads=OFF".to_owned(),
             format!("relay-log-space-limit={MAX_RELAY_LOG_BYTES}"),
         ]);
         let server = TemporaryServer::start(&self.host, &settings).await?;
@@ -305,69 +287,16 @@ impl RestoreMysqldController {
             .log_in(&TokioNet, CONTROL_USER, &self.secrets.control)
             .await;
         let mut session = session.context("failed to start mysqld on the copy of the backup")?;
-        #[expect(clippy::disallowed_methods, reason = "the server belongs to no node")]
-        session.set_writable().await?;
-        let events = session.scheduled_events().await?;
-        session.disable_events().await?;
-        session.set_read_only(LOCK_WAIT_SECS).await?;
+        let events = disable_events(&mut session).await?;
+        let accounts = session.node_account_states().await?;
         session.load_tables_for_replay().await?;
         Ok(RunningMysqld {
             server,
             session,
             startup_settings: (zone, startup_options),
             events,
+            accounts,
         })
-    }
-
-    /// Waits until mysqld has applied all of `required`, and returns its executed GTID set.
-    async fn wait_until_applied(
-        &self,
-        session: &mut AdminSession,
-        required: &GtidSet,
-        log: &ArchiveTransactionSource,
-        feed: &ArchiveBinlogServer,
-        progress: &mut ReplayProgress,
-    ) -> anyhow::Result<GtidSet> {
-        let (mut last_remaining, mut last_progress) = (u64::MAX, Instant::now());
-        loop {
-            let status = session.replication_status().await?;
-            let remaining = required.difference(&status.executed).count();
-            if remaining == 0 {
-                return Ok(status.executed);
-            }
-            if !status.apply_error.is_empty() {
-                feed.retry_failed_transaction(session, &status).await?;
-            }
-            if status.receiver_stopped && !status.receive_error.is_empty() {
-                bail!(
-                    "mysqld stopped receiving archived transactions: {}",
-                    status.receive_error
-                );
-            }
-            if let Some(reason) = log.failure() {
-                bail!("failed to read the archive: {reason}");
-            }
-            if remaining < last_remaining {
-                (last_remaining, last_progress) = (remaining, Instant::now());
-            }
-            if last_progress.elapsed() >= STALL_THRESHOLD {
-                self.ensure_disk_not_full()?;
-            }
-            progress.update(&status.executed);
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-    }
-
-    /// Fails if the disk is full, because mysqld would silently wait for free space forever.
-    fn ensure_disk_not_full(&self) -> anyhow::Result<()> {
-        let data = self.host.datadir();
-        let free = free_bytes(data).context("failed to determine the free disk space")?;
-        ensure!(
-            free >= MIN_FREE_BYTES,
-            "the disk that holds {} is full: free up space or choose another --out",
-            data.display()
-        );
-        Ok(())
     }
 }
 
@@ -418,81 +347,4 @@ fn non_default_settings(
         _ => is_shared_setting(name) && defaults.get(name) != Some(value),
     });
     settings
-}
-
-/// A feed that serves the archive on a loopback port until it is dropped.
-struct ArchiveBinlogServer {
-    source: ReplicationSource,
-    workarounds: ApplierWorkarounds,
-    task: JoinHandle<()>,
-}
-
-impl ArchiveBinlogServer {
-    async fn start(log: ArchiveTransactionSource, password: &Secret) -> anyhow::Result<Self> {
-        let any_port = Endpoint::Tcp("127.0.0.1:0".to_owned());
-        let listener = TokioNet.listen(&any_port).await;
-        let listener =
-            listener.context("failed to listen on a loopback port for the archive feed")?;
-        let source = ReplicationSource {
-            host: "127.0.0.1".to_owned(),
-            port: listener.local.port().unwrap_or_default(),
-            user: FEED_USER.to_owned(),
-            password: password.clone(),
-        };
-        let feed_password = password.clone();
-        let workarounds = ApplierWorkarounds::default();
-        let options = BinlogServerOptions {
-            server_version: "8.0.30".to_owned(),
-            server_uuid: Uuid([0x5a; 16]),
-            server_id: FEED_SERVER_ID,
-            tls: None,
-            accounts: Arc::new(move |user| (user == FEED_USER).then(|| feed_password.clone())),
-            unix_seconds: Arc::new(|| {
-                u64::try_from(quorate_client::output::time::now().timestamp()).unwrap_or_default()
-            }),
-            inert_gtids: Arc::new(GtidSet::new),
-            parallel_max: quorate_mysqld::default_parallel_workers(),
-            // A weak seed is enough: it only salts the logins of one mysqld, whose password is
-            // random.
-            seed: u64::from(source.port),
-            workarounds: workarounds.clone(),
-        };
-        let feed = Feed::new(log, options, Arc::<FeedMetrics>::default());
-        Ok(Self {
-            source,
-            workarounds,
-            task: tokio::spawn(feed.run(listener)),
-        })
-    }
-
-    /// Restarts replication with a workaround for the applier's error. Fails if none is left.
-    async fn retry_failed_transaction(
-        &self,
-        session: &mut AdminSession,
-        status: &ReplicationStatus,
-    ) -> anyhow::Result<()> {
-        // The worker's message is available only after the coordinator has stopped.
-        if status.applying {
-            return Ok(());
-        }
-        let error = &status.apply_error;
-        let workaround = self.workarounds.enable_next(status.apply_error_code, error);
-        let advice = match error.contains("keyring") {
-            true => ". For encrypted tables, pass --keyring with a copy of a node's keyring file",
-            false => "",
-        };
-        ensure!(
-            workaround.is_some(),
-            "failed to apply an archived transaction: {error}{advice}"
-        );
-        Ok(session
-            .start_replication(&self.source, ReplicaRowFormatRequirement::Any)
-            .await?)
-    }
-}
-
-impl Drop for ArchiveBinlogServer {
-    fn drop(&mut self) {
-        self.task.abort();
-    }
 }

@@ -1,10 +1,8 @@
 //! The manifest of a backup (`manifest.json`), and verification of the backup's files against it.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::Read as _;
-use std::path::{Component, Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::path::{Component, Path};
+use std::sync::atomic::AtomicBool;
 
 use anyhow::{Context, ensure};
 use chrono::{DateTime, Utc};
@@ -12,17 +10,17 @@ use quorate_mysqld::{EventRecord, SettingsHistory};
 use quorate_types::GtidSet;
 use serde::{Deserialize, Serialize};
 
+use super::backup_file::ExtractError;
+pub(crate) use super::backup_file::{BackupFileEntry, DATA_DIR};
 use super::checksums::BackupChecksums;
 use super::parse_gtid_set;
 
 /// Name of the manifest file. A directory counts as a backup only if it has one.
 pub(crate) const MANIFEST_FILE: &str = "manifest.json";
-/// Name of the backup's subdirectory that holds the copy of the MySQL data directory.
-pub(crate) const DATA_DIR: &str = "data";
-/// Current manifest format. Format 1 had no settings history, so a version that knows only format 1
+/// The manifest format without compressed files. Format 1 had no settings history, so a version that knows only format 1
 /// would restore different rows and must reject this one.
 pub(crate) const MANIFEST_FORMAT: u32 = 2;
-const READ_BUFFER_BYTES: usize = 1 << 20;
+pub(crate) const COMPRESSED_MANIFEST_FORMAT: u32 = 3;
 
 /// The description of a backup: its origin, GTID sets, settings and files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,14 +55,6 @@ pub(crate) struct BackupManifest {
     pub(crate) files: Vec<BackupFileEntry>,
 }
 
-/// The path, size and checksum of one file in a backup.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct BackupFileEntry {
-    pub(crate) path: String,
-    pub(crate) bytes: u64,
-    pub(crate) crc32: u32,
-}
-
 impl BackupManifest {
     /// Reads and validates the manifest in the directory `backup`.
     ///
@@ -77,7 +67,7 @@ impl BackupManifest {
         let manifest: Self = serde_json::from_slice(&text)
             .with_context(|| format!("backup manifest {} is corrupt", path.display()))?;
         ensure!(
-            (1..=MANIFEST_FORMAT).contains(&manifest.format),
+            (1..=COMPRESSED_MANIFEST_FORMAT).contains(&manifest.format),
             "backup manifest {} was written by a newer version of Quorate",
             path.display()
         );
@@ -98,13 +88,13 @@ impl BackupManifest {
         parse_gtid_set(&self.gtid_set_at_most)
     }
 
+    /// Returns the size of the data directory that the backup contains.
     pub(crate) fn total_bytes(&self) -> u64 {
         self.files.iter().map(|file| file.bytes).sum()
     }
 
-    /// Returns the directory that holds the data files of the backup at `backup`.
-    pub(crate) fn data_dir(backup: &Path) -> PathBuf {
-        backup.join(DATA_DIR)
+    pub(crate) fn stored_bytes(&self) -> u64 {
+        self.files.iter().map(BackupFileEntry::stored_bytes).sum()
     }
 
     /// Verifies the size and checksum of every file, and returns a message for each one that is
@@ -118,40 +108,13 @@ impl BackupManifest {
     ) -> Vec<String> {
         let mut problems = Vec::new();
         for file in &self.files {
-            if cancelled.load(Ordering::Relaxed) {
-                break;
+            match file.extract(backup, &mut std::io::sink(), cancelled, &mut on_read) {
+                Ok(()) => {}
+                Err(ExtractError::Interrupted) => break,
+                Err(problem) => problems.push(problem.to_string()),
             }
-            let path = Self::data_dir(backup).join(&file.path);
-            let problem = match checksum(&path, &mut on_read) {
-                Ok(found) if found == (file.bytes, file.crc32) => continue,
-                Ok((bytes, _)) if bytes != file.bytes => {
-                    format!("has {bytes} bytes, expected {}", file.bytes)
-                }
-                Ok(_) => "is corrupt: checksum mismatch".to_owned(),
-                Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                    "is missing".to_owned()
-                }
-                Err(error) => error.to_string(),
-            };
-            problems.push(format!("{} {problem}", path.display()));
         }
         problems
-    }
-}
-
-/// Returns the length and CRC32 of a file.
-fn checksum(path: &Path, on_read: &mut impl FnMut(u64)) -> std::io::Result<(u64, u32)> {
-    let mut file = File::open(path)?;
-    let (mut bytes, mut crc32) = (0, crc32fast::Hasher::new());
-    let mut buffer = vec![0; READ_BUFFER_BYTES];
-    loop {
-        let len = file.read(&mut buffer)?;
-        if len == 0 {
-            return Ok((bytes, crc32.finalize()));
-        }
-        crc32.update(&buffer[..len]);
-        bytes += len as u64;
-        on_read(len as u64);
     }
 }
 
@@ -176,6 +139,7 @@ pub(crate) mod tests {
             path: (*path).to_owned(),
             bytes: bytes.len() as u64,
             crc32: crc32fast::hash(bytes),
+            compressed_bytes: None,
         });
         BackupManifest {
             format: MANIFEST_FORMAT,
@@ -215,7 +179,7 @@ pub(crate) mod tests {
         let problems = manifest.verify_files(backup.path(), &AtomicBool::new(false), |bytes| {
             read += bytes
         });
-        assert_eq!(read, 5);
+        assert_eq!(read, 3);
         let messages: Vec<_> = problems
             .iter()
             .map(|problem| {
@@ -241,7 +205,7 @@ pub(crate) mod tests {
         let fields = value.as_object_mut().unwrap();
         fields.remove("settings_history");
         fields.remove("proof");
-        for (format, is_supported) in [(0, false), (1, true), (2, true), (3, false)] {
+        for (format, is_supported) in [(0, false), (1, true), (2, true), (3, true), (4, false)] {
             value["format"] = format.into();
             std::fs::write(backup.path().join(MANIFEST_FILE), value.to_string()).unwrap();
             let read = BackupManifest::read(backup.path());

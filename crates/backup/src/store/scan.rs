@@ -16,6 +16,7 @@ use quorate_binlog::{
 use quorate_types::{Gtid, GtidSet};
 
 const READ_BUFFER_BYTES: usize = 1 << 20;
+const READ_AHEAD_BYTES: u64 = 128 << 10;
 /// Size limit for events that are read into memory here. GTID and format description events are
 /// small.
 const MAX_SMALL_EVENT_BYTES: u32 = 64 << 10;
@@ -30,6 +31,12 @@ pub(crate) struct BinlogTransactionRange {
     /// The time at which the client requested the commit, by the primary's clock.
     pub(crate) committed: DateTime<Utc>,
     pub(crate) algorithm: ChecksumAlgorithm,
+}
+
+impl BinlogTransactionRange {
+    pub(crate) fn len(&self) -> usize {
+        usize::try_from(self.end - self.start).unwrap_or(usize::MAX)
+    }
 }
 
 /// Summary of a scanned binlog file.
@@ -118,7 +125,7 @@ fn scan_file(
                     start: transaction.start,
                     end: transaction.end,
                     algorithm,
-                    committed: committed_at(&event_reader, transaction.start, algorithm)?,
+                    committed: from_unix_us(transaction.original_commit_us),
                 };
                 scan.gtids.insert(span.gtid);
                 scan.end = span.end;
@@ -141,10 +148,43 @@ fn committed_at(
 ) -> anyhow::Result<DateTime<Utc>> {
     let event = Event::parse(read_event(file, offset)?, algorithm)?;
     event.verify_checksum()?;
-    let us = GtidEvent::parse(&event)?.original_commit_us;
-    let committed = i64::try_from(us).ok();
-    let committed = committed.and_then(DateTime::from_timestamp_micros);
-    Ok(committed.unwrap_or_default())
+    Ok(from_unix_us(GtidEvent::parse(&event)?.original_commit_us))
+}
+
+fn from_unix_us(us: u64) -> DateTime<Utc> {
+    i64::try_from(us)
+        .ok()
+        .and_then(DateTime::from_timestamp_micros)
+        .unwrap_or_default()
+}
+
+/// Reads ranges of a file in ascending order, with few system calls for many small ones.
+pub(crate) struct ForwardReader<'a> {
+    file: &'a File,
+    /// The offset of `buffer` in the file.
+    start: u64,
+    buffer: Bytes,
+}
+
+impl<'a> ForwardReader<'a> {
+    pub(crate) fn new(file: &'a File) -> Self {
+        Self {
+            file,
+            start: 0,
+            buffer: Bytes::new(),
+        }
+    }
+
+    pub(crate) fn read(&mut self, start: u64, len: usize) -> std::io::Result<Bytes> {
+        if start < self.start || start + len as u64 > self.start + self.buffer.len() as u64 {
+            let available = self.file.metadata()?.len().saturating_sub(start);
+            let mut buffer = vec![0; len.max(available.min(READ_AHEAD_BYTES) as usize)];
+            self.file.read_exact_at(&mut buffer, start)?;
+            (self.start, self.buffer) = (start, buffer.into());
+        }
+        let offset = (start - self.start) as usize;
+        Ok(self.buffer.slice(offset..offset + len))
+    }
 }
 
 /// Reads the format description event at the start of a binlog file.

@@ -34,7 +34,7 @@ impl BackupSummary {
             mysql_version: manifest.server_version.clone(),
             started_at: manifest.begun,
             finished_at: manifest.ended,
-            size_bytes: manifest.total_bytes(),
+            size_bytes: manifest.stored_bytes(),
             file_count: manifest.files.len(),
             gtid_set: manifest.gtid_set.clone(),
             key_ids: manifest.key_ids.clone(),

@@ -27,9 +27,11 @@ impl Consensus {
         self.inner.network.backoff.delay(Instant::now())
     }
 
-    /// Reports that the leader's process is gone, so that no backoff delays the next election.
-    pub fn on_leader_exited(&self) {
+    /// Reports that the leader's process seems to be gone, so that neither a backoff nor the random timeout delays the
+    /// next election. `rank` is the number of followers that should stand before this one. A wrong report is harmless.
+    pub fn on_leader_exited(&self, rank: u32) {
         self.inner.network.backoff.on_leader_exited(Instant::now());
+        self.inner.elections.leader_exit.send_replace(rank);
     }
 
     /// Reports that the process of `node` continues, after it has sent nothing since `silent_since`.

@@ -151,20 +151,26 @@ impl BatchWriter<'_> {
         }
         // A trigger may have changed the inserted rows, and the application those to revert.
         let locking = format!("{} FOR UPDATE", self.only_if());
-        let mut updated = self.differing(batch, &self.find(live, batch, &rows, &locking).await?);
-        for at in std::mem::take(&mut updated) {
-            match live.execute(columns.update_statement(&batch[at])).await {
-                // The row that has the value may be reverted later.
-                Err(error) if !inserts && error.has_code(&[ER_DUP_ENTRY]) => {
-                    outcome.blocked.push((at, error.server_message()));
-                }
-                result => updated.push(result.map(|()| at).map_err(explain)?),
-            }
-        }
+        let mut stored = self.find(live, batch, &rows, &locking).await?;
+        let differing = self.differing(batch, &stored);
         if !inserts {
-            rows = updated;
+            rows.clone_from(&differing);
         }
-        let stored = self.find(live, batch, &rows, "").await?;
+        if let Some(updated) = self.update_together(live, batch, &differing).await? {
+            stored.extend(updated);
+        } else {
+            for at in differing {
+                match live.execute(columns.update_statement(&batch[at])).await {
+                    // The row that has the value may be reverted later.
+                    Err(error) if !inserts && error.has_code(&[ER_DUP_ENTRY]) => {
+                        outcome.blocked.push((at, error.server_message()));
+                        rows.retain(|other| *other != at);
+                    }
+                    result => result.map_err(explain)?,
+                }
+            }
+            stored = self.find(live, batch, &rows, "").await?;
+        }
         for at in &rows {
             let stored = stored
                 .get(at)
@@ -175,6 +181,41 @@ impl BatchWriter<'_> {
         outcome.written.extend(rows);
         live.conn.run("commit the rows", "COMMIT").await?;
         Ok(())
+    }
+
+    /// Restores `rows` with one statement, and returns them as they are stored. Returns `None`, and changes nothing, if
+    /// that fails or is not exact. Single updates then find the row that is to blame.
+    async fn update_together(
+        &self,
+        live: &mut LiveSession,
+        batch: &[Row],
+        rows: &[usize],
+    ) -> anyhow::Result<Option<BTreeMap<usize, Row>>> {
+        if rows.is_empty() {
+            return Ok(Some(BTreeMap::new()));
+        }
+        let restored: Vec<_> = rows.iter().map(|at| &batch[*at]).collect();
+        live.conn
+            .run("set a savepoint", "SAVEPOINT before_update")
+            .await?;
+        match live
+            .execute(self.columns.update_all_statement(&restored))
+            .await
+            .map_err(anyhow::Error::from)
+        {
+            Err(error) if is_interruption(&error) => return Err(error),
+            Err(_) => {}
+            Ok(()) => {
+                let stored = self.find(live, batch, rows, "").await?;
+                if stored.len() == rows.len() && self.differing(batch, &stored).is_empty() {
+                    return Ok(Some(stored));
+                }
+            }
+        }
+        live.conn
+            .run("undo the update", "ROLLBACK TO SAVEPOINT before_update")
+            .await?;
+        Ok(None)
     }
 
     fn ensure_restored(&self, restored: &Row, live: &Row) -> anyhow::Result<()> {

@@ -212,6 +212,24 @@ impl RestoredColumns {
         sql
     }
 
+    /// Like [`Self::update_statement`], for several rows. `CASE` converts all values of a column to one type, which can
+    /// change some, so the caller must check the result.
+    pub(super) fn update_all_statement(&self, rows: &[&Row]) -> Vec<u8> {
+        let keys: Vec<_> = rows.iter().map(|row| self.key_condition(row)).collect();
+        let mut sql = format!("UPDATE {} SET ", self.layout.name.quoted()).into_bytes();
+        for &at in self.compared.iter().filter(|at| **at < self.writable_count) {
+            sql.extend(format!("{} = CASE", quote_name(&self.all[at].name)).bytes());
+            for (row, key) in rows.iter().zip(&keys) {
+                sql.extend(format!(" WHEN {key} THEN ").bytes());
+                self.layout.write_value(row, at, &mut sql);
+            }
+            sql.extend(b" END,");
+        }
+        sql.pop();
+        sql.extend(format!(" WHERE {}", keys.join(" OR ")).bytes());
+        sql
+    }
+
     /// Assigns all compared columns, even equal ones, so that `ON UPDATE CURRENT_TIMESTAMP` leaves them alone.
     pub(super) fn update_statement(&self, row: &Row) -> Vec<u8> {
         let mut sql = format!("UPDATE {} SET ", self.layout.name.quoted()).into_bytes();

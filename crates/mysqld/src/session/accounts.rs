@@ -230,6 +230,14 @@ fn format_init_file(statements: Vec<String>) -> String {
 }
 
 impl AdminSession {
+    /// Returns a text for each of the node's accounts that changes with its passwords, its options and its static privileges.
+    pub async fn node_account_states(&mut self) -> Result<Vec<String>, AdminSessionError> {
+        let users = comma_list(NODE_USERS.iter().map(|user| quote(user)));
+        let sql = format!("SELECT * FROM mysql.user WHERE User IN ({users}) ORDER BY User, Host");
+        let rows = self.run("read the node's accounts", &sql).await?.rows;
+        Ok(rows.iter().map(|row| format!("{:?}", row.0)).collect())
+    }
+
     /// Drops the node's accounts without logging that, on a temporary server that is stopped next.
     pub async fn drop_node_accounts(&mut self) -> Result<(), AdminSessionError> {
         let accounts = NODE_USERS

@@ -3,6 +3,7 @@
 
 mod definitions;
 mod key_range;
+mod small_tables;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -279,11 +280,20 @@ impl AdminSession {
         filter: &str,
     ) -> Result<String, AdminSessionError> {
         let columns = self.stored_columns(table).await?;
+        self.checksum_columns(table, &columns, filter).await
+    }
+
+    async fn checksum_columns(
+        &mut self,
+        table: &TableName,
+        columns: &[(String, String)],
+        filter: &str,
+    ) -> Result<String, AdminSessionError> {
         let action = "compute the checksum of a table";
         if columns.is_empty() {
             return Err(AdminSessionError::UnexpectedResponse { action });
         }
-        let sql = checksum_sql(table, &columns) + filter;
+        let sql = checksum_sql(table, columns) + filter;
         let result = self.run(action, &sql).await?;
         let text = |i| result.rows.first().and_then(|row| row.text(i));
         let rows = text(0).ok_or(AdminSessionError::UnexpectedResponse { action })?;

@@ -32,8 +32,9 @@ use crate::interruptions::InterruptionsService;
 use crate::outcome::service::CommitOutcomeService;
 use crate::password_cache::PasswordCacheService;
 
-/// How long in-flight requests may take to finish at shutdown.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long responses may take to leave at shutdown. Raft and mysqld have stopped by then, and the peers' streams
+/// never end by themselves.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(100);
 /// Capacity of the channel that passes accepted connections of command-line clients to their
 /// server. There are few such clients.
 const CLI_CONNECTION_BACKLOG: usize = 16;

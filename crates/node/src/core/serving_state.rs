@@ -45,6 +45,8 @@ pub(crate) struct ClientAdmissionState {
     expired: Arc<Mutex<Option<(Epoch, Duration)>>>,
     /// The boot time in milliseconds at which mysqld was last known not to be shutting down.
     pinged_at_ms: Arc<AtomicU64>,
+    /// Whether mysqld has responded to a client since the watchdog last asked.
+    has_responded: Arc<AtomicBool>,
     serves_reads: Arc<AtomicBool>,
     is_primary_silent: Arc<AtomicBool>,
     is_stopping: Arc<AtomicBool>,
@@ -69,6 +71,7 @@ impl ClientAdmissionState {
             serving: watch::Sender::default(),
             expired: Arc::default(),
             pinged_at_ms: Arc::default(),
+            has_responded: Arc::default(),
             serves_reads: Arc::default(),
             is_primary_silent: Arc::default(),
             is_stopping: Arc::default(),
@@ -114,8 +117,12 @@ impl ClientAdmissionState {
             .is_some_and(|at| at.elapsed() < within)
     }
 
-    /// Records that mysqld has answered two commands of one session, both sent after this boot time.
-    /// One would prove nothing, because an idle session that a shutdown has killed still answers once.
+    pub(super) fn take_client_response(&self) -> bool {
+        self.has_responded.swap(false, Ordering::Relaxed)
+    }
+
+    /// Records that mysqld has accepted a connection, or answered two commands of one session, all after this boot time.
+    /// One command would prove nothing, because an idle session that a shutdown has killed still answers once.
     pub(super) fn on_ping(&self, sent_at: Duration) {
         self.pinged_at_ms
             .fetch_max(sent_at.as_millis() as u64, Ordering::AcqRel);
@@ -252,6 +259,10 @@ impl RoleWatch for ClientAdmissionState {
     }
 
     fn may_respond(&self, now: Duration) -> bool {
+        // Reading first keeps the cache line shared between the gate's threads.
+        if !self.has_responded.load(Ordering::Relaxed) {
+            self.has_responded.store(true, Ordering::Relaxed);
+        }
         let pinged_at = Duration::from_millis(self.pinged_at_ms.load(Ordering::Acquire));
         now < pinged_at + PING_VALIDITY || !Rule::ResponsesNeedPing.holds()
     }

@@ -2,18 +2,20 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use quorate_proxy::{PROXY_SILENCE_TIMEOUT, is_proxy_instance};
+use quorate_types::NodeId;
 use quorate_wire::v1::{
     ProxiedConnection, ProxyReport, ProxySessionsReport, ProxySessionsRequest, ProxyStatus,
     ReportKillRequest,
 };
 use tokio::sync::mpsc;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 const SESSIONS_TIMEOUT: Duration = Duration::from_millis(700);
 /// A proxy with more unsent requests counts as not responding.
@@ -21,8 +23,12 @@ const SESSION_REQUESTS_MAX: usize = 16;
 const TEXT_CHARS_MAX: usize = 128;
 const PIN_REASONS_MAX: usize = 16;
 
+/// The time of each proxy's last report, by its instance ID.
+pub(crate) type ProxyContacts = Mutex<BTreeMap<NodeId, Instant>>;
+
 #[derive(Default)]
 pub(crate) struct ConnectedProxies {
+    pub(crate) contacts: Arc<ProxyContacts>,
     all: Mutex<Vec<Weak<ListedProxy>>>,
     requests: Mutex<SessionRequests>,
 }
@@ -39,6 +45,9 @@ pub(crate) struct ListedProxy {
     /// For a proxy on this machine, this is the substitute address that the gate sees too.
     address: IpAddr,
     report: Mutex<Option<ProxyReport>>,
+    /// Only the first report counts, so that one stream cannot fill `contacts`.
+    instance: OnceLock<NodeId>,
+    contacts: Arc<ProxyContacts>,
     requests: mpsc::Sender<ProxySessionsRequest>,
 }
 
@@ -52,8 +61,13 @@ impl ConnectedProxies {
         let proxy = Arc::new(ListedProxy {
             address: address.unwrap_or(Ipv4Addr::LOCALHOST.into()),
             report: Mutex::default(),
+            instance: OnceLock::new(),
+            contacts: self.contacts.clone(),
             requests,
         });
+        self.contacts
+            .lock()
+            .retain(|_, at| at.elapsed() < 2 * PROXY_SILENCE_TIMEOUT);
         let mut all = self.all.lock();
         all.retain(|proxy| proxy.strong_count() > 0);
         all.push(Arc::downgrade(&proxy));
@@ -150,6 +164,11 @@ pub(crate) fn display_address(proxy: IpAddr) -> String {
 
 impl ListedProxy {
     pub(crate) fn on_report(&self, mut report: ProxyReport) {
+        let instance = *self.instance.get_or_init(|| NodeId(report.instance));
+        report.instance = 0;
+        if is_proxy_instance(instance) {
+            self.contacts.lock().insert(instance, Instant::now());
+        }
         // A proxy is not trusted, and its texts are printed on terminals.
         let printable = |text: &str| -> String {
             text.chars()

@@ -30,7 +30,7 @@ const MAX_CACHED_RESULTS: usize = 10_000;
 /// so the first queries may fail on a running server. The value is shorter than any restart of
 /// mysqld.
 const LIVENESS_RETRY_TIMEOUT: Duration = Duration::from_millis(250);
-const LIVENESS_RETRY_INTERVAL: Duration = Duration::from_millis(25);
+const LIVENESS_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// Maximum time that a client waits for the check whether its server is still running.
 const LIVENESS_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -88,6 +88,16 @@ impl MysqlPasswordVerifier {
                 || self.is_shutting_down(node)
             {
                 return true;
+            }
+            // The node knows that its server is gone, and the clients of that server are waiting.
+            let role = self
+                .context
+                .cluster_view()
+                .nodes
+                .get(&node)
+                .map(|node| node.role);
+            if role == Some(Role::Repairing) {
+                return false;
             }
             sleep(LIVENESS_RETRY_INTERVAL).await;
         }

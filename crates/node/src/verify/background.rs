@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::findings::ComparisonStart;
 use super::range_check::RangeComparisonResult;
 use super::results::TableComparisonResult;
+use super::small_tables::SmallTableBatches;
 use super::throttle::{TableChecksumThrottle, duty_percent};
 use super::{ConsistencyChecker, with_listing_timeout};
 use crate::core::context::NodeContext;
@@ -34,6 +35,7 @@ struct BackgroundConsistencyCheck<'a> {
     throttle: TableChecksumThrottle,
     /// The tables of this pass, sorted; `None` until they are listed.
     tables: Option<Vec<TableName>>,
+    batches: SmallTableBatches,
     replica_absent_since: Option<Instant>,
     /// The replicas that have been equal in all ranges of the current table, and when its first range was read. `None`
     /// if that was in another epoch.
@@ -54,6 +56,7 @@ impl ConsistencyChecker {
             checker: self,
             throttle,
             tables: None,
+            batches: SmallTableBatches::default(),
             replica_absent_since: None,
             equal_so_far: None,
         };
@@ -128,6 +131,7 @@ impl BackgroundConsistencyCheck<'_> {
         };
         let at = tables.partition_point(|table| *table < position.table);
         let (table, next_table) = (tables.get(at).cloned(), tables.get(at + 1).cloned());
+        let batch = self.batches.next_batch(tables[at..].iter());
         // A single server has nothing to be compared with.
         let Some(table) = table.filter(|_| self.checker.member_replicas().total > 0) else {
             self.finish_pass(&position).await;
@@ -135,6 +139,12 @@ impl BackgroundConsistencyCheck<'_> {
         };
         if table != position.table {
             self.enter_table(&mut position, table);
+        }
+        if let Some(batch) = batch.filter(|_| position.after.is_empty()) {
+            let started = self.throttle.acquire().await;
+            let replicas = self.checker.member_replicas().available;
+            self.batches.compare(self.checker, batch, &replicas).await;
+            self.throttle.charge(started.elapsed());
         }
         if self.compare_next_range(&mut position).await {
             if !position.is_table_in_doubt {
@@ -205,6 +215,13 @@ impl BackgroundConsistencyCheck<'_> {
     /// last range.
     async fn compare_next_range(&mut self, position: &mut ConsistencyCheckCursor) -> bool {
         let table = position.table.clone();
+        if let Some(equal) = self.batches.visit(&table) {
+            let is_partial = equal.replicas.len() < self.checker.member_replicas().total;
+            position.is_incomplete |= is_partial;
+            position.is_table_in_doubt |= is_partial;
+            self.equal_so_far = Some((equal.start, equal.replicas));
+            return true;
+        }
         let Ok(start) = self.checker.begin_comparison() else {
             return false;
         };
@@ -266,11 +283,16 @@ impl BackgroundConsistencyCheck<'_> {
 
     async fn list_tables(&mut self) -> Option<Vec<TableName>> {
         let started = self.throttle.acquire().await;
-        let tables =
-            async { with_listing_timeout(self.checker.session().await?.base_tables()).await };
-        let tables = tables.await;
+        let listing = async {
+            let mut session = self.checker.session().await.ok()?;
+            let tables = with_listing_timeout(session.base_tables()).await.ok()?;
+            Some((tables, with_listing_timeout(session.table_sizes()).await))
+        };
+        let listing = listing.await;
         self.throttle.charge(started.elapsed());
-        let tables = self.checker.without_ignored(tables.ok()?);
+        let (tables, sizes) = listing?;
+        self.batches = SmallTableBatches::new(sizes.unwrap_or_default());
+        let tables = self.checker.without_ignored(tables);
         let comparable = tables.into_iter().filter(BaseTable::supports_snapshots);
         let mut names: Vec<_> = comparable.map(|table| table.name).collect();
         names.sort();

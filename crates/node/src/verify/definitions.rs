@@ -202,7 +202,7 @@ impl ConsistencyChecker {
             .await?
             .version_text;
         let snapshots = self
-            .take_positioned_snapshots(&TableName::default(), None, nodes, epoch)
+            .take_positioned_snapshots(&TableName::default(), None, &[], nodes, epoch)
             .await?;
         let Some((primary, replicas)) = snapshots else {
             return Err(ReadTableError::PrimaryChanged);

@@ -51,15 +51,17 @@ pub(super) fn checksum_request(
             after: range.after,
             up_to: range.up_to,
         }),
+        small_tables: Vec::new(),
     }
 }
 
 impl ConsistencyChecker {
-    /// Returns `None` if the table does not exist. An empty `table` stands for the definitions.
+    /// Returns `None` if the table does not exist. An empty `table` stands for `small_tables`, or else for the definitions.
     pub(super) async fn take_positioned_snapshots(
         &self,
         table: &TableName,
         range: Option<&KeyRange>,
+        small_tables: &[TableName],
         nodes: &[NodeId],
         epoch: Epoch,
     ) -> Result<Option<PositionedSnapshots>, ReadTableError> {
@@ -83,7 +85,11 @@ impl ConsistencyChecker {
         if !position.has_table {
             return Ok(None);
         }
-        let request = checksum_request(table, range, epoch, version, &position.executed);
+        let to_wire = |TableName { schema, table }| v1::SmallTable { schema, table };
+        let request = ChecksumTableRequest {
+            small_tables: small_tables.iter().cloned().map(to_wire).collect(),
+            ..checksum_request(table, range, epoch, version, &position.executed)
+        };
         let send_request = |replica: PausedReplica| {
             // If the replica has gone away, its stream of replies reports that.
             let _ = replica.request.try_send(request.clone());

@@ -24,6 +24,7 @@ const CATCH_UP_POLL_S: f64 = 1.0;
 struct ChecksumJob {
     table: TableName,
     range: Option<KeyRange>,
+    small_tables: Vec<TableName>,
     executed: GtidSet,
     epoch: Epoch,
     own_version: String,
@@ -37,7 +38,8 @@ impl ChecksumJob {
         let primary = Version::parse_supported(&request.server_version);
         let primary = primary.map_err(ServeChecksumError::PrimaryVersion)?;
         // The primary decides what different definitions mean between versions.
-        if !own.version.same_series(primary) && !request.schema.is_empty() {
+        let reads_rows = !request.schema.is_empty() || !request.small_tables.is_empty();
+        if !own.version.same_series(primary) && reads_rows {
             let replica = own.version;
             return Err(ServeChecksumError::OtherSeries { replica, primary });
         }
@@ -51,6 +53,11 @@ impl ChecksumJob {
                 after: range.after,
                 up_to: range.up_to,
             }),
+            small_tables: request
+                .small_tables
+                .iter()
+                .map(|small| TableName::new(&small.schema, &small.table))
+                .collect(),
             executed: executed.map_err(ServeChecksumError::InvalidGtidSet)?,
             epoch: request.epoch.ok_or(ServeChecksumError::NoEpoch)?.into(),
             own_version: own.version_text.clone(),
@@ -119,6 +126,12 @@ impl ConsistencyChecker {
             opened = self.snapshot_with_paused_feed(requests, replies) => opened?,
         };
         let reply = match snapshot {
+            Some(snapshot) if !job.small_tables.is_empty() => ChecksumTableReply {
+                small_table_checksums: snapshot
+                    .small_table_checksums(&self.context, job.epoch, &job.small_tables)
+                    .await?,
+                ..ChecksumTableReply::default()
+            },
             Some(snapshot) if job.table.schema.is_empty() => {
                 let definitions = snapshot.definitions(&self.context, job.epoch).await?;
                 for reply in to_replies(definitions, job.own_version) {

@@ -66,7 +66,7 @@ pub(crate) struct ChecksumSessionFactory {
 /// An open snapshot of one table. If it is dropped while its checksum is being computed, the query
 /// is killed on mysqld.
 pub(super) struct TableSnapshot {
-    /// Empty for a snapshot of the definitions.
+    /// Empty for a snapshot of the definitions, or of several small tables.
     table: TableName,
     pub(super) session: AdminSession,
     /// A second session, which detects whether the snapshot blocks other statements.
@@ -201,6 +201,20 @@ impl TableSnapshot {
     ) -> Result<Definitions, ChecksumError> {
         let kill_guard = self.begin_scan()?;
         let read = self.session.definitions();
+        let read = unless_aborted(read, &mut self.monitor, context, epoch, self.time_limit).await?;
+        kill_guard.disarm();
+        Ok(read?)
+    }
+
+    /// Computes the checksums of several tables. Aborts if this node leaves `epoch`.
+    pub(super) async fn small_table_checksums(
+        mut self,
+        context: &NodeContext,
+        epoch: Epoch,
+        tables: &[TableName],
+    ) -> Result<Vec<String>, ChecksumError> {
+        let kill_guard = self.begin_scan()?;
+        let read = self.session.checksum_small_tables(tables);
         let read = unless_aborted(read, &mut self.monitor, context, epoch, self.time_limit).await?;
         kill_guard.disarm();
         Ok(read?)

@@ -129,7 +129,8 @@ impl ConsistencyChecker {
         nodes: &[NodeId],
         epoch: Epoch,
     ) -> Result<Option<ClusterTableSnapshots>, ReadTableError> {
-        let positioned = self.take_positioned_snapshots(table, scope.range.as_ref(), nodes, epoch);
+        let positioned =
+            self.take_positioned_snapshots(table, scope.range.as_ref(), &[], nodes, epoch);
         let stream = |rest| ReplicaChecksumStream {
             first: ChecksumTableReply::default(),
             rest,

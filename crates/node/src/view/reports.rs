@@ -1,5 +1,6 @@
 //! Receives the status reports of all other nodes, and keeps the latest report of each.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +9,7 @@ use futures_util::StreamExt;
 use quorate_consensus::Consensus;
 use quorate_proxy::{LastPeerContact, PeerContacts};
 use quorate_types::release::{is_supported_peer, unsupported_peer_reason};
-use quorate_types::{NodeId, NodeView, Role};
+use quorate_types::{ClusterView, NodeId, NodeView, Role, TakeoverPurpose};
 use quorate_wire::NodeStatusReport;
 use quorate_wire::v1::NodeStatusReply;
 use tokio::sync::watch;
@@ -19,6 +20,8 @@ use crate::core::context::NodeContext;
 use crate::core::handles::RaftReader;
 use crate::core::peers::clients::AdminConnection;
 use crate::core::shared_state::status_refresh::REPORT_OVERDUE;
+use crate::feature_state::FeatureState;
+use crate::feature_state::connected_proxies::ProxyContacts;
 use crate::feature_state::reported_state::ReportedState;
 use crate::tasks::BackgroundTasks;
 use crate::view::status_stream::{
@@ -64,6 +67,7 @@ impl LastPeerStatusReport {
 pub(crate) struct PeerMessages {
     reports: watch::Receiver<PeerReports>,
     raft: RaftReader,
+    proxies: Arc<ProxyContacts>,
 }
 
 impl PeerMessages {
@@ -71,6 +75,7 @@ impl PeerMessages {
         Arc::new(Self {
             reports: reports.clone(),
             raft: context.raft.clone(),
+            proxies: FeatureState::of(context).proxies.contacts.clone(),
         })
     }
 }
@@ -83,7 +88,8 @@ impl PeerContacts for PeerMessages {
                 .reports
                 .borrow()
                 .get(&node)
-                .map(|last| last.received_at),
+                .map(|last| last.received_at)
+                .or_else(|| self.proxies.lock().get(&node).copied()),
             heartbeat: heartbeats.get(&node).copied(),
         }
     }
@@ -92,6 +98,30 @@ impl PeerContacts for PeerMessages {
         let reports = self.reports.borrow();
         reports.get(&node).is_some_and(|last| last.is_unreachable)
     }
+}
+
+/// Returns how many voters should stand before `own` when `leader` has exited. The order omits the backlog, which
+/// changes too quickly for all nodes to agree on it.
+fn campaign_rank(view: &ClusterView, leader: NodeId, own: NodeId) -> u32 {
+    let order = |(id, node): (&NodeId, &NodeView)| {
+        let is_unfit = node.takeover_obstacle(TakeoverPurpose::Failover).is_some();
+        let placement = node.placement;
+        (
+            is_unfit,
+            node.release_series(),
+            placement.is_drained,
+            Reverse(placement.priority),
+            *id,
+        )
+    };
+    let own_order = view.nodes.get_key_value(&own).map(order);
+    let voters = view
+        .nodes
+        .iter()
+        .filter(|(id, node)| **id != leader && !node.learner);
+    voters
+        .filter(|voter| Some(order(*voter)) < own_order)
+        .count() as u32
 }
 
 /// Starts watching all other nodes, including those that join later. Returns a receiver of their
@@ -199,7 +229,12 @@ impl PeerWatcher {
         let (Some(Ok(reply)), rest) = response.ok()? else {
             let leader = self.context.raft_view().leader;
             if leader.is_some_and(|leader| leader.node == self.node) {
-                self.consensus.on_leader_exited();
+                let view = self.context.cluster_view();
+                self.consensus.on_leader_exited(campaign_rank(
+                    &view,
+                    self.node,
+                    self.context.node(),
+                ));
             }
             self.reports.send_if_modified(|reports| {
                 let last = reports.get_mut(&self.node);

@@ -14,7 +14,7 @@ use crate::gate::protocol::{
     RequestedSessionKind,
 };
 use crate::node_stream::open_node_stream;
-use crate::standalone::{ProxyPortService, STANDALONE};
+use crate::standalone::{ProxyPortService, is_proxy_instance};
 
 /// Timeout for connecting to a gate, including TLS. It is short so that the caller can soon try
 /// again or try another node.
@@ -63,6 +63,7 @@ pub(crate) struct GateConnector<'a> {
     pub(crate) local_gate: Option<&'a GateHandle>,
     pub(crate) endpoint: Option<Endpoint>,
     pub(crate) cluster: ClusterId,
+    /// The ID of this node, or the instance ID of a standalone proxy.
     pub(crate) from: NodeId,
     pub(crate) to: NodeId,
     pub(crate) purpose: RequestedSessionKind,
@@ -78,9 +79,9 @@ impl GateConnector<'_> {
     /// and, if the node is the primary, its epoch.
     pub(crate) async fn open(self) -> Result<(BoxIo, Option<Epoch>), GateConnectError> {
         let node = self.to;
-        let endpoint = self.endpoint.ok_or(match self.from {
-            STANDALONE => GateConnectError::NoProxyPort(node),
-            _ => GateConnectError::NoAddress(node),
+        let endpoint = self.endpoint.ok_or(match is_proxy_instance(self.from) {
+            true => GateConnectError::NoProxyPort(node),
+            false => GateConnectError::NoAddress(node),
         })?;
         let timed_out = |_| GateConnectError::Timeout {
             node,
@@ -95,7 +96,7 @@ impl GateConnector<'_> {
             if let Some(local_gate) = self.local_gate {
                 return local_gate.connect().await;
             }
-            if self.from == STANDALONE {
+            if is_proxy_instance(self.from) {
                 return ProxyPortService::Gate
                     .connect(self.net, self.tls, node, &endpoint)
                     .await;

@@ -80,6 +80,8 @@ pub struct ProxyDependencies {
     pub frontend: FrontendConfig,
     /// This node's ID, or [`STANDALONE`].
     pub node: NodeId,
+    /// The ID that gates see: that of the node, or else a [`crate::proxy_instance`].
+    pub instance: NodeId,
     /// This node's gate, so that sessions on the local mysqld can reach it without a network
     /// connection.
     pub local_gate: Option<GateHandle>,
@@ -366,7 +368,7 @@ impl Proxy {
             local_gate: parts.local_gate.as_ref().filter(|_| to == parts.node),
             endpoint: parts.gate_resolver.gate_address(to),
             cluster,
-            from: parts.node,
+            from: parts.instance,
             to,
             purpose,
             wait,

@@ -32,7 +32,9 @@ use crate::packets::frames::{read_login_frame, write};
 use crate::packets::greeting::GreetingBuffer;
 use crate::pump::{ForwardingStopReason, PumpHooks, pump};
 use crate::rare_event::rare_event;
+use crate::standalone::is_proxy_instance;
 use crate::{CommitTicket, CommitTicketIssuer, ConnectionClass, SessionOrigin};
+use quorate_types::NodeId;
 
 /// Timeout for the TLS handshake and the gate request together. A cluster member needs one or two
 /// round trips.
@@ -80,6 +82,14 @@ impl SessionEnd<'_> {
     }
 }
 
+/// What the gate does for a session because of the process that has opened it.
+#[derive(Clone, Copy)]
+struct SessionSource<'a> {
+    /// The node or standalone proxy whose silence ends the session.
+    watched: Option<NodeId>,
+    tickets: Option<&'a dyn CommitTicketIssuer>,
+}
+
 /// Serves the connections that a gate accepts.
 ///
 /// Each session is owned by the task that runs [`Self::handle_connection`]. Dropping the task closes both
@@ -102,7 +112,14 @@ impl GateConnectionHandler {
             self.metrics.record_refusal("handshake");
             return;
         };
-        self.handle_request(client, hello, None).await;
+        // A clone can take hours, and is not given up for a short interruption.
+        let is_watched =
+            hello.from != self.parts.node && hello.purpose != RequestedSessionKind::Clone;
+        let source = SessionSource {
+            watched: is_watched.then_some(hello.from),
+            tickets: None,
+        };
+        self.handle_request(client, hello, source).await;
     }
 
     /// Serves a standalone proxy, whose claims about itself and its client are ignored.
@@ -120,26 +137,24 @@ impl GateConnectionHandler {
         let Some((client, hello)) = handshake.filter(|(_, hello)| is_allowed(hello.purpose)) else {
             return self.metrics.record_refusal("handshake");
         };
+        let source = SessionSource {
+            watched: Some(hello.from).filter(|id| is_proxy_instance(*id)),
+            tickets: hello.purpose.gets_ticket().then_some(tickets),
+        };
         let hello = GateHandshakeRequest {
-            // Like a session of this node's own ports, it is not closed when another node falls silent.
             from: self.parts.node,
             client: client.peer(),
             enforces_hosts: true,
             ..hello
         };
-        self.handle_request(
-            client,
-            hello,
-            hello.purpose.gets_ticket().then_some(tickets),
-        )
-        .await;
+        self.handle_request(client, hello, source).await;
     }
 
     async fn handle_request(
         &self,
         mut client: BoxIo,
         hello: GateHandshakeRequest,
-        tickets: Option<&dyn CommitTicketIssuer>,
+        source: SessionSource<'_>,
     ) {
         let admitted = match self.admission.admit(&hello).await {
             // Reject the session if the replica does not accept clients, so that the proxy tries
@@ -157,7 +172,7 @@ impl GateConnectionHandler {
             admitted => admitted,
         };
         let refusal = match admitted {
-            Ok(guard) => match self.serve(client, guard, &hello, tickets).await {
+            Ok(guard) => match self.serve(client, guard, &hello, source).await {
                 Ok(()) => return,
                 Err((returned, refusal)) => {
                     client = returned;
@@ -186,7 +201,7 @@ impl GateConnectionHandler {
         client: BoxIo,
         guard: SessionCountGuard<AdmittedSessionKind>,
         hello: &GateHandshakeRequest,
-        tickets: Option<&dyn CommitTicketIssuer>,
+        source: SessionSource<'_>,
     ) -> Result<(), (BoxIo, GateConnectionRejection)> {
         let class = match (hello.purpose, guard.key.epoch()) {
             (_, None) => ConnectionClass::Reader,
@@ -203,12 +218,12 @@ impl GateConnectionHandler {
         let Some(_permit) = permit else {
             let _ = timeout(
                 HANDSHAKE_TIMEOUT,
-                refuse_at_limit(client, guard, tickets.is_some()),
+                refuse_at_limit(client, guard, source.tickets.is_some()),
             )
             .await;
             return Ok(());
         };
-        self.serve_with_permit(client, guard, hello, tickets).await
+        self.serve_with_permit(client, guard, hello, source).await
     }
 
     async fn serve_with_permit(
@@ -216,16 +231,13 @@ impl GateConnectionHandler {
         mut client: BoxIo,
         guard: SessionCountGuard<AdmittedSessionKind>,
         hello: &GateHandshakeRequest,
-        tickets: Option<&dyn CommitTicketIssuer>,
+        source: SessionSource<'_>,
     ) -> Result<(), (BoxIo, GateConnectionRejection)> {
         let local_views = || self.parts.role.local_views_version();
-        // A clone can take hours, and is not given up for a short interruption.
-        let is_watched =
-            hello.from != self.parts.node && hello.purpose != RequestedSessionKind::Clone;
-        let peer = is_watched.then(|| self.silent_peers.watch(hello.from));
+        let peer = source.watched.map(|id| self.silent_peers.watch(id));
         let mut hooks = LeaseCheckingForwardHooks {
             service: self,
-            tickets,
+            tickets: source.tickets,
             peer: peer.as_deref(),
             grant: guard.key,
             origin: SessionOrigin {

@@ -1,4 +1,4 @@
-//! Detects nodes that have stopped responding, so that their clients' sessions can be closed.
+//! Detects nodes and standalone proxies that have stopped responding, so that their clients' sessions can be closed.
 //!
 //! A machine that loses power closes no connections, and its sessions would keep their locks. A
 //! short TCP timeout on each connection would also close the sessions of slow clients, and under
@@ -19,6 +19,7 @@ use tokio::time::{sleep, timeout};
 
 use super::dependencies::{GateDependencies, LastPeerContact};
 use crate::MysqldSessionControl;
+use crate::standalone::{PROXY_SILENCE_TIMEOUT, is_proxy_instance};
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -158,7 +159,11 @@ impl SilentPeerDetector {
             true => Duration::ZERO,
             false => peer.silent_for + POLL_INTERVAL,
         };
-        if sessions == 0 || peer.silent_for < self.parts.peer_silence_timeout {
+        let limit = match is_proxy_instance(node) {
+            true => PROXY_SILENCE_TIMEOUT,
+            false => self.parts.peer_silence_timeout,
+        };
+        if sessions == 0 || peer.silent_for < limit {
             let state = match self.parts.peer_contacts.is_down(node) {
                 true => PeerState::Down,
                 false => PeerState::Responding,
@@ -168,12 +173,20 @@ impl SilentPeerDetector {
                 .send_if_modified(|old| std::mem::replace(old, state) != state);
             return sessions > 0;
         }
-        tracing::info!(
-            peer = %node,
-            sessions,
-            silent_for = ?peer.silent_for,
-            "node is unreachable, closing the sessions of its clients"
-        );
+        let silent_for = peer.silent_for;
+        match is_proxy_instance(node) {
+            true => tracing::info!(
+                sessions,
+                ?silent_for,
+                "a standalone proxy is not responding, closing its sessions"
+            ),
+            false => tracing::info!(
+                peer = %node,
+                sessions,
+                ?silent_for,
+                "node is unreachable, closing the sessions of its clients"
+            ),
+        }
         peer.activity.state.send_replace(PeerState::Silent);
         false
     }

@@ -61,6 +61,12 @@ pub(super) struct DumpFilter {
     pub(super) completeness: Completeness,
 }
 
+/// Recognizes the `ALTER TABLE name DISABLE KEYS` and `ENABLE KEYS` that a dump has around each table's rows.
+fn only_switches_keys(tokens: SqlTokenizer<'_>) -> bool {
+    let tokens: Vec<_> = tokens.take(6).collect();
+    matches!(&tokens[..], [_, _, _, switch, keys] if switch.is_any(&["disable", "enable"]) && keys.is_word("keys"))
+}
+
 impl DumpFilter {
     /// Copies `dump` to `out`. A skipped statement leaves its line breaks, so that the client's errors have the right line.
     pub(super) fn copy(
@@ -199,6 +205,13 @@ impl DumpFilter {
                 !names_mysql,
                 "the statement may change the `mysql` schema: remove it from the dump"
             );
+        }
+        if !is_in_mysql && kind == Alter(DdlTarget::Table) && only_switches_keys(statement.tokens())
+        {
+            // InnoDB ignores the statement, but every server would log and apply it. Only its implicit commit matters.
+            out.write_all(b"COMMIT AND NO CHAIN NO RELEASE ")?;
+            out.write_all(&self.syntax.delimiter)?;
+            return Ok(false);
         }
         Ok(!is_in_mysql)
     }

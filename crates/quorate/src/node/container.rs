@@ -45,7 +45,9 @@ impl Container {
             nodes,
             host_name: host_name(),
             secrets_dir: PathBuf::from(secrets_dir.as_deref().unwrap_or(SECRETS_DIR)),
-            buffer_pool: memory::buffer_pool_size(memory::limit()),
+            buffer_pool: memory::buffer_pool_size(
+                quorate_client::local_host::container_memory_limit(),
+            ),
             is_dual_stack: is_dual_stack(),
             extra_config: variable("QUORATE_EXTRA_CONFIG")?.unwrap_or_default(),
         };

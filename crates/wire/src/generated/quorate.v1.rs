@@ -1790,7 +1790,7 @@ pub struct VerifyReply {
     #[prost(uint64, tag = "6")]
     pub total_bytes: u64,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChecksumTableRequest {
     /// `ChecksumAtPosition` takes an empty schema as a request for the server's definitions.
     #[prost(string, tag = "1")]
@@ -1809,6 +1809,16 @@ pub struct ChecksumTableRequest {
     /// Compare only these rows. Unset for a comparison of the entire table.
     #[prost(message, optional, tag = "6")]
     pub range: ::core::option::Option<KeyRange>,
+    /// With an empty schema, `ChecksumAtPosition` reads these tables instead of the definitions.
+    #[prost(message, repeated, tag = "7")]
+    pub small_tables: ::prost::alloc::vec::Vec<SmallTable>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SmallTable {
+    #[prost(string, tag = "1")]
+    pub schema: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub table: ::prost::alloc::string::String,
 }
 /// A range of primary key values. A bound has one value for each leading key column, as the hexadecimal digits of its
 /// text. A bound without values is open.
@@ -1843,6 +1853,9 @@ pub struct ChecksumTableReply {
     /// `@@version` of the replica's mysqld.
     #[prost(message, repeated, tag = "6")]
     pub definitions: ::prost::alloc::vec::Vec<DefinitionChecksum>,
+    /// The checksum of each of `small_tables`, or an empty string if it needs a comparison of its own.
+    #[prost(string, repeated, tag = "7")]
+    pub small_table_checksums: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DefinitionChecksum {
@@ -1974,6 +1987,10 @@ pub struct ProxyReport {
         ::prost::alloc::string::String,
         u64,
     >,
+    /// The random ID that it gives the gate. A proxy that sets this responds to every update, and the
+    /// gate closes its sessions when it stops. Always 0 in a status.
+    #[prost(fixed64, tag = "4")]
+    pub instance: u64,
 }
 /// A change of a shared setting, which only the primary accepts.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5366,6 +5383,10 @@ pub struct CopyDataRequest {
     /// the network transfer by reading slowly.
     #[prost(uint64, tag = "1")]
     pub bytes_per_second: u64,
+    /// Whether the client waits for the checksums of all tables, and accepts `doing` after the files.
+    /// Otherwise the node stops computing them a minute after the last file.
+    #[prost(bool, tag = "2")]
+    pub waits_for_checksums: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NoteArchiveRequest {
@@ -5406,7 +5427,7 @@ pub struct CopyDataReply {
 pub mod copy_data_reply {
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Reply {
-        /// A human-readable progress message, sent while the server is copying.
+        /// A human-readable progress message, sent while the server is copying or computing checksums.
         #[prost(string, tag = "1")]
         Doing(::prost::alloc::string::String),
         /// Sent when the server has finished copying. The files follow.
@@ -9713,7 +9734,7 @@ pub struct ProxyHoldReply {
     pub hold_id: u64,
     #[prost(bool, tag = "2")]
     pub is_idle: bool,
-    /// When this changes, the proxy repeats its last reply.
+    /// The proxy repeats its last reply after each update.
     #[prost(message, optional, tag = "3")]
     pub report: ::core::option::Option<ProxyReport>,
 }

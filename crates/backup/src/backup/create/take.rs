@@ -30,7 +30,9 @@ use crate::backup::rate::TransferThrottle;
 use crate::backup::sink::{BackupDestination, BackupSink};
 use crate::store::checksums::BackupChecksums;
 use crate::store::cluster_dir;
-use crate::store::manifest::{BackupFileEntry, BackupManifest, MANIFEST_FORMAT, ensure_safe_path};
+use crate::store::manifest::{
+    BackupFileEntry, BackupManifest, COMPRESSED_MANIFEST_FORMAT, MANIFEST_FORMAT, ensure_safe_path,
+};
 use crate::store::summary::BackupSummary;
 
 /// Maximum time without a message from the source node. It reports progress every second while
@@ -105,9 +107,10 @@ async fn take_from_node(
     args: &BackupCreateArgs,
 ) -> anyhow::Result<BackupSummary> {
     let (out, rate) = (args.dir.as_path(), args.rate);
-    let destination = BackupDestination::reserve(out, cluster)?;
+    let destination = BackupDestination::reserve(out, cluster, !args.no_compress)?;
     let request = CopyDataRequest {
         bytes_per_second: rate.map_or(0, |rate| rate.bytes_per_second),
+        waits_for_checksums: true,
     };
     let open_stream = async {
         let mut client = BackupClient::new(admin::open_channel(address).await?);
@@ -167,6 +170,7 @@ async fn receive_backup(
     let mut manifest = manifest_from_header(header)?;
     let mut sink = destination.into_sink(&manifest, total_bytes)?;
     let (mut progress, mut received) = (ProgressMeter::new(ProgressUnit::Bytes), 0);
+    let mut waiting = ProgressReporter::new();
     loop {
         match replies.next().await? {
             Reply::File(file) => {
@@ -179,6 +183,7 @@ async fn receive_backup(
                 });
                 manifest.files.push(saved.await?);
             }
+            Reply::Doing(activity) => waiting.report(|| activity),
             Reply::End(end) => {
                 manifest.proof = BackupChecksums::from_copy_end(end)?;
                 break;
@@ -189,10 +194,17 @@ async fn receive_backup(
             ),
         }
     }
+    if manifest
+        .files
+        .iter()
+        .any(|file| file.compressed_bytes.is_some())
+    {
+        manifest.format = COMPRESSED_MANIFEST_FORMAT;
+    }
     let name = sink.finish(&mut manifest)?;
     eprintln!(
         "backup {name} is complete: {}, {} files",
-        format_size(manifest.total_bytes()),
+        format_size(manifest.stored_bytes()),
         manifest.files.len()
     );
     if !manifest.key_ids.is_empty() {
@@ -256,14 +268,19 @@ impl BackupStream<'_> {
                     self.throttle.consume(data.len() as u64).await;
                 }
                 Reply::FileCrc32(expected) => {
-                    sink.finish_file()?;
+                    let compressed_bytes = sink.finish_file()?;
                     let crc32 = crc32.finalize();
                     ensure!(
                         crc32 == expected,
                         "{path} was corrupted in transit: checksum mismatch"
                     );
                     let path = path.to_owned();
-                    return Ok(BackupFileEntry { path, bytes, crc32 });
+                    return Ok(BackupFileEntry {
+                        path,
+                        bytes,
+                        crc32,
+                        compressed_bytes,
+                    });
                 }
                 _ => bail!(
                     "protocol error: {} stopped sending {path} before the file was complete",

@@ -21,6 +21,8 @@ const CATCH_UP_WAIT_S: f64 = 30.0;
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The timeout for listing the tables and opening the snapshot. The client gives up after two minutes of silence.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(90);
+/// The time limit for one table. A checksum that blocks another session ends at once.
+const TABLE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 /// A consistent snapshot of all tables at a known GTID set, opened just after the backup was taken.
 pub(super) struct ChecksumSnapshot {
@@ -98,9 +100,7 @@ async fn open_snapshot(
     for pause in COMMIT_PAUSES {
         pause_commits(context, pause).await;
         let executed = monitor.gtid_executed().await?;
-        session
-            .begin_snapshot(context.config.verify.table_max)
-            .await?;
+        session.begin_snapshot(TABLE_TIMEOUT).await?;
         if monitor.has_committed_only(&executed).await? {
             return Ok(Some(ChecksumSnapshot {
                 session,

@@ -37,8 +37,7 @@ const REMOVAL_WAIT: Duration = Duration::from_secs(20);
 const CLONE_STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a backup waits for a lagging server, so that the status of its scheduled events is known.
 const CATCH_UP_WAIT_S: f64 = 30.0;
-/// How long to wait for table checksums after all files are sent. The checksums are computed during
-/// the transfer.
+/// How long a client that accepts no progress messages after the files can wait for the remaining table checksums.
 const CHECKSUM_TIMEOUT: Duration = Duration::from_secs(60);
 /// Name of the temporary backup directory. It is a sibling of the data directory, where mysqld has
 /// write access.
@@ -130,7 +129,10 @@ impl BackupCopier {
         }
         self.clean_up_abandoned().await?;
         let sent = match self.copy(request, replies).await {
-            Ok((head, snapshot)) => self.send_with_checksums(head, snapshot, replies).await,
+            Ok((head, snapshot)) => {
+                self.send_with_checksums(request, head, snapshot, replies)
+                    .await
+            }
             Err(status) => Err(status),
         };
         let mut removal = pin!(async move {
@@ -321,6 +323,7 @@ impl BackupCopier {
 
     async fn send_with_checksums(
         &self,
+        request: &CopyDataRequest,
         head: CopyHead,
         snapshot: Option<ChecksumSnapshot>,
         replies: &mpsc::Sender<BackupStreamItem>,
@@ -335,7 +338,11 @@ impl BackupCopier {
         let (sent, is_read) = tokio::select! {
             biased;
             sent = &mut sending => {
-                let is_read = sent.is_ok() && timeout(CHECKSUM_TIMEOUT, &mut reading).await.is_ok();
+                let is_read = sent.is_ok() && tokio::select! {
+                    biased;
+                    () = &mut reading => true,
+                    () = keep_client_waiting(request, replies) => false,
+                };
                 (sent, is_read)
             }
             () = &mut reading => (sending.await, true),
@@ -367,6 +374,21 @@ impl BackupCopier {
             files::send_files(&dir, &listing.files, &replies)
         };
         run_blocking(send).await?
+    }
+}
+
+/// Returns when the client no longer waits for the table checksums.
+async fn keep_client_waiting(request: &CopyDataRequest, replies: &mpsc::Sender<BackupStreamItem>) {
+    if !request.waits_for_checksums {
+        return tokio::time::sleep(CHECKSUM_TIMEOUT).await;
+    }
+    let reply = CopyDataReply {
+        reply: Some(Reply::Doing(
+            "mysqld is computing the checksums of the largest tables".to_owned(),
+        )),
+    };
+    while replies.send(Ok(reply.clone())).await.is_ok() {
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

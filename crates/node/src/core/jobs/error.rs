@@ -207,6 +207,8 @@ pub(crate) enum MustCloneReason {
         "the server has no data yet, and replaying old statements could number its rows differently"
     )]
     ReplayMayRenumberRows,
+    #[error("the server has no data yet, and a clone is faster than replaying the log")]
+    ReplayIsSlower,
     #[error(
         "the server would replay statements that originally ran with a different value of {setting}"
     )]
@@ -242,6 +244,7 @@ impl MustCloneReason {
             Self::Errant(_) | Self::ForcedRecoveryFinished { .. } => CloneRequiredReason::Errant,
             Self::Purged(_) => CloneRequiredReason::MissingPurged,
             Self::ReplayMayRenumberRows
+            | Self::ReplayIsSlower
             | Self::ReplayWithChangedSetting { .. }
             | Self::MissingTimeZone(_) => CloneRequiredReason::Outdated,
         }

@@ -9,12 +9,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_mysqld::{
-    AdminSession, DatadirMarker, Host, SOURCE_CHANNEL, ensure_stopped, remove_orphaned_schema_dirs,
-    wait_until_free, while_server_is_busy, with_replica_overrides,
+    AdminSession, DatadirMarker, Host, SOURCE_CHANNEL, Version, ensure_stopped,
+    remove_orphaned_schema_dirs, wait_until_free, while_server_is_busy, with_replica_overrides,
 };
 use quorate_net::Net;
 use quorate_role::{MysqldHealthEvent, RoleInput};
-use quorate_types::{GtidSet, LogIndex, Rule, error_chain};
+use quorate_types::{ClusterView, GtidSet, LogIndex, Rule, error_chain};
 use tokio::time::timeout;
 
 use super::gtid_recovery::log_read_error;
@@ -28,6 +28,22 @@ use crate::core::server::state::{MysqldProcessAndSessions, RunningMysqldProcess}
 const ADOPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The limit for a mysqld that keeps working. On a former primary, a waiting commit can block the login forever.
 const BUSY_ADOPT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Replaying this much takes about ten seconds, which is twice what the restarts of mysqld add to a clone. The copy itself
+/// is many times faster than the replay that wrote the data.
+const REPLAY_BYTES_MAX: u64 = 32 << 20;
+const REPLAY_TRANSACTIONS_MAX: u64 = 50_000;
+
+/// Returns whether an empty server of this version can be cloned, and would be ready sooner than with a replay. This asks the
+/// primary, because a new node may not have received the log yet.
+fn is_clone_faster(view: &ClusterView, version: Version) -> bool {
+    let primary = view.primary.and_then(|id| view.nodes.get(&id));
+    primary.is_some_and(|primary| {
+        primary.has_trusted_server()
+            && primary.release_series() == Some(version.series())
+            && (primary.log.bytes > REPLAY_BYTES_MAX
+                || primary.executed.count() > REPLAY_TRANSACTIONS_MAX)
+    })
+}
 
 impl<N: Net, H: Host> JobRunner<N, H> {
     /// Turns the server, whatever its state, into a replica that replicates from the feed.
@@ -233,6 +249,9 @@ impl<N: Net, H: Host> JobRunner<N, H> {
             .seek(&executed)
             .await;
         let next = position.map_err(log_read_error)?;
+        if executed.is_empty() && is_clone_faster(&self.context.cluster_view(), identity.version) {
+            return Err(MustCloneReason::ReplayIsSlower.into());
+        }
         if let Some(reason) = self.replay_divergence_risk(next, &executed).await?
             && has_serving_primary(&self.context.cluster_view())
         {

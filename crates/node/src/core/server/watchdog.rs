@@ -34,6 +34,7 @@ const LAST_SERVER_FACTOR: u32 = 60;
 const SHUTDOWN_REFUSALS: u32 = 2;
 /// Noticing a shutdown takes up to five intervals, so a longer `timing.probe_interval` must not count here.
 const INTERVAL_MAX: Duration = Duration::from_millis(500);
+const ER_CON_COUNT_ERROR: u16 = 1040;
 
 /// Records how mysqld has reacted to the watchdog's logins during one ping.
 #[derive(Debug, Default)]
@@ -108,7 +109,7 @@ pub(crate) async fn watch<N: Net, H: Host>(
         let (signs, sent_at) = (LoginSigns::default(), context.clock.boot_time());
         session = tokio::select! {
             biased;
-            session = ping(&server, session.take(), interval, &signs) => Some(session),
+            session = ping(&context, &server, session.take(), interval, &signs) => Some(session),
             () = wait_for_hang(&context, &server, &process, &signs) => None,
         };
         let id = session.as_ref().map(AdminSession::id);
@@ -137,13 +138,19 @@ fn watched_process<N: Net, H: Host>(
 
 /// Returns the session once mysqld has responded to a ping. Reconnects after errors.
 async fn ping<N: Net, H: Host>(
+    context: &NodeContext,
     server: &ManagedServer<N, H>,
     mut cached: Option<AdminSession>,
     retry_interval: Duration,
     signs: &LoginSigns,
 ) -> AdminSession {
     loop {
-        let on_greeting = || signs.is_greeted.store(true, Ordering::Relaxed);
+        let connected_at = context.clock.boot_time();
+        let on_greeting = || {
+            signs.is_greeted.store(true, Ordering::Relaxed);
+            // A shutdown closes the socket before it kills any session.
+            context.serving.on_ping(connected_at);
+        };
         let login = match cached.take() {
             Some(session) => Ok(session),
             None => {
@@ -153,7 +160,9 @@ async fn ping<N: Net, H: Host>(
                     .await
             }
         };
-        signs.is_greeted.store(false, Ordering::Relaxed);
+        // Blocked logins use up the connections, and mysqld then sends an error instead of its greeting.
+        let is_full = matches!(&login, Err(ServerAccessError::Control(error)) if error.has_code(&[ER_CON_COUNT_ERROR]));
+        signs.is_greeted.store(is_full, Ordering::Relaxed);
         match login {
             Ok(mut session) => {
                 server.register_session(ServerMonitor::Watchdog, Some(&session));
@@ -189,8 +198,8 @@ async fn wait_for_hang<N: Net, H: Host>(
     let mut timer = StallTimer::new(Instant::now());
     let mut accepted = context.accepted();
     let mut has_warned = false;
-    // Without a session, the gate eventually holds back all responses, so greetings cannot count forever.
-    let greetings_count_until = Instant::now() + timing.probe_timeout * LAST_SERVER_FACTOR;
+    // A server that does nothing but greet is of no use, so greetings count only for a while after its last response.
+    let mut responded_at = Instant::now();
     loop {
         sleep(interval).await;
         if !is_same_process(Some(process), watched_process(context, server).as_ref()) {
@@ -215,7 +224,12 @@ async fn wait_for_hang<N: Net, H: Host>(
             // A primary that commits is overloaded, not hung.
             timer = StallTimer::new(Instant::now());
         }
-        if signs.is_greeted.load(Ordering::Relaxed) && Instant::now() < greetings_count_until {
+        if context.serving.take_client_response() {
+            responded_at = Instant::now();
+        }
+        if signs.is_greeted.load(Ordering::Relaxed)
+            && responded_at.elapsed() < timing.probe_timeout * LAST_SERVER_FACTOR
+        {
             timer = StallTimer::new(Instant::now());
         }
         let stall = timer.tick(interval, Instant::now());

@@ -138,3 +138,21 @@ fn every_shorter_dump_is_incomplete() {
     }
     assert_eq!(filter("DO 1;DELETE FROM t").unwrap().0, "DO 1;");
 }
+
+#[test]
+fn switching_keys_becomes_a_commit() {
+    for (statement, is_replaced) in [
+        ("/*!40000 ALTER TABLE `t` DISABLE KEYS */;", true),
+        ("alter table t enable keys;", true),
+        ("ALTER TABLE t DISABLE KEYS, ADD c INT;", false),
+        ("ALTER TABLE t DROP `keys`;", false),
+    ] {
+        let (out, _) = filter(statement).unwrap();
+        let expected = if is_replaced {
+            "COMMIT AND NO CHAIN NO RELEASE ;"
+        } else {
+            statement
+        };
+        assert_eq!(out, expected);
+    }
+}
