@@ -6,3 +6,4 @@ mod duration;
 mod foreign_keys;
 mod table_test;
 mod through_proxy;
+mod triggers;

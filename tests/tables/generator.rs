@@ -44,13 +44,21 @@ const SETTINGS: [(u64, &str); 8] = [
     ),
 ];
 /// Statements that give the table a history or a dependent object. `$t` stands for the table.
-const EARLIER: [(u64, &str); 4] = [
+const EARLIER: [(u64, &str); 6] = [
     (10, "ALTER TABLE $t ADD instant INT DEFAULT 7{| FIRST}"),
     (20, "ALTER TABLE $t DROP instant"),
     (10, "DELETE FROM $t ORDER BY $k DESC LIMIT 2"),
     (
-        40,
+        6,
         "CREATE TRIGGER watch BEFORE UPDATE ON $t FOR EACH ROW SET @seen = '{$text}'",
+    ),
+    (
+        8,
+        "CREATE TRIGGER earlier BEFORE UPDATE ON $t FOR EACH ROW {|PRECEDES watch} SET @seen = NEW.$k",
+    ),
+    (
+        8,
+        "CREATE TRIGGER count_rows AFTER {INSERT|DELETE} ON $t FOR EACH ROW BEGIN /* ; */ SET @n = @n + 1; END",
     ),
 ];
 

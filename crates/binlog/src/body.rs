@@ -54,7 +54,10 @@ pub struct QueryEvent<'a> {
     /// Collation ids of the client, the connection and the server, two bytes each.
     pub(crate) charset: Option<&'a [u8]>,
     pub(crate) auto_increment_offset: Option<u16>,
-    pub(crate) has_time_zone: bool,
+    /// The start and the end of the time zone in `status_variables`, including its code.
+    pub(crate) time_zone_span: Option<(usize, usize)>,
+    /// The same for the tables of an `UPDATE`, which the `BEGIN` of such a statement has too.
+    pub(crate) updated_tables_span: Option<(usize, usize)>,
     /// All status variables, as they are encoded in the event.
     pub(crate) status_variables: &'a [u8],
 }
@@ -156,6 +159,7 @@ impl<'a> QueryEvent<'a> {
         const SCHEMAS_OMITTED: u8 = 254;
         let mut cursor = Cursor::new(variables);
         while !cursor.is_empty() {
+            let start = variables.len() - cursor.rest().len();
             match cursor.u8()? {
                 DDL_LOGGED_WITH_XID => self.ddl_xid = Some(cursor.u64()?),
                 SQL_MODE => {
@@ -169,8 +173,12 @@ impl<'a> QueryEvent<'a> {
                 }
                 // Flags, length in the source's binlog.
                 0 | 10 => drop(cursor.take(4)?),
-                // Tables for update, commit timestamp.
-                9 | 14 => drop(cursor.take(8)?),
+                9 => {
+                    cursor.take(8)?;
+                    self.updated_tables_span = Some((start, variables.len() - cursor.rest().len()));
+                }
+                // Commit timestamp.
+                14 => drop(cursor.take(8)?),
                 // Catalog in its old, NUL-terminated form.
                 2 => {
                     let len = cursor.u8()?;
@@ -179,7 +187,7 @@ impl<'a> QueryEvent<'a> {
                 4 => self.charset = Some(cursor.take(6)?),
                 TIME_ZONE => {
                     skip_string(&mut cursor)?;
-                    self.has_time_zone = true;
+                    self.time_zone_span = Some((start, variables.len() - cursor.rest().len()));
                 }
                 // Catalog.
                 6 => skip_string(&mut cursor)?,

@@ -12,10 +12,13 @@ use crate::recomputed::EventBodyIter;
 /// A run of transactions that only change rows of transactional tables, all with the same logged session settings.
 #[derive(Debug)]
 pub struct MergedTransaction {
-    /// The GTID event, `BEGIN` and the commit of the last member.
-    head: Bytes,
+    /// The GTID event and the commit are those of the last member, and `BEGIN` is that of the first.
+    gtid: Bytes,
+    begin: Bytes,
     commit: Bytes,
-    settings: Bytes,
+    /// Empty if none was logged.
+    time_zone: Vec<u8>,
+    other_settings: Vec<u8>,
     row_events: Vec<u8>,
 }
 
@@ -26,6 +29,7 @@ impl MergedTransaction {
         let mut rest = EventBodyIter(events);
         rest.next()
             .filter(|(kind, _)| matches!(*kind, EventType::GTID | EventType::GTID_TAGGED))?;
+        let begin_start = events.len() - rest.0.len();
         let (_, begin) = rest.next().filter(|(kind, _)| *kind == EventType::QUERY)?;
         let begin = QueryEvent::parse_body(begin)
             .ok()
@@ -36,27 +40,38 @@ impl MergedTransaction {
         };
         let (last, body) = rest.find(|(kind, _)| !is_row_event(*kind))?;
         let rows_end = events.len() - (EventHeader::LEN + body.len() + CHECKSUM_LEN);
+        let [zone, tables] = [begin.time_zone_span, begin.updated_tables_span]
+            .map(|span| span.map_or(0..0, |(start, end)| start..end));
+        let settings = begin.status_variables.iter().enumerate();
+        let settings = settings.filter(|(at, _)| !zone.contains(at) && !tables.contains(at));
         (last == EventType::XID && rest.0.is_empty()).then(|| Self {
-            head: events.slice(..rows_start),
+            gtid: events.slice(..begin_start),
+            begin: events.slice(begin_start..rows_start),
             commit: events.slice(rows_end..),
-            settings: events.slice_ref(begin.status_variables),
+            time_zone: begin.status_variables[zone.clone()].to_vec(),
+            other_settings: settings.map(|(_, byte)| *byte).collect(),
             row_events: events[rows_start..rows_end].to_vec(),
         })
     }
 
     /// Adds the next transaction. Returns false if that cannot join the run.
     pub fn push(&mut self, events: &Bytes) -> bool {
-        let Some(next) = Self::start(events).filter(|next| next.settings == self.settings) else {
+        // An applier keeps the last time zone for a transaction that has none.
+        let fits = |next: &Self| {
+            next.other_settings == self.other_settings
+                && (next.time_zone.is_empty() || next.time_zone == self.time_zone)
+        };
+        let Some(next) = Self::start(events).filter(fits) else {
             return false;
         };
         self.row_events.extend(next.row_events);
-        (self.head, self.commit) = (next.head, next.commit);
+        (self.gtid, self.commit) = (next.gtid, next.commit);
         true
     }
 
     #[must_use]
     pub fn into_events(self) -> Bytes {
-        [&self.head[..], &self.row_events, &self.commit]
+        [&self.gtid[..], &self.begin, &self.row_events, &self.commit]
             .concat()
             .into()
     }
@@ -77,8 +92,24 @@ mod tests {
         let (first, second) = (insert(1), insert(2));
         let mut run = MergedTransaction::start(&first.concat().into()).unwrap();
         assert!(run.push(&second.concat().into()));
-        let expected = [&second[..2], &first[2..first.len() - 1], &second[2..]].concat();
+        let expected = [&second[..1], &first[1..first.len() - 1], &second[2..]].concat();
         assert_eq!(run.into_events(), expected.concat());
+    }
+
+    #[test]
+    fn run_keeps_its_time_zone() {
+        let plain = Bytes::from(insert(1).concat());
+        let [east, west] = ["+02:00", "-02:00"].map(|zone| add_time_zone(&plain, zone).unwrap());
+        let mut run = MergedTransaction::start(&east).unwrap();
+        assert_eq!(
+            [&plain, &east, &west, &plain].map(|next| run.push(next)),
+            [true, true, false, true]
+        );
+        let merged = run.into_events();
+        assert_eq!(
+            MergedTransaction::start(&merged).unwrap().time_zone,
+            b"\x05\x06+02:00"
+        );
     }
 
     #[test]

@@ -42,8 +42,9 @@ pub fn schemas_missing_time_zone(events: &[u8], needs_zone: impl Fn(&[u8]) -> bo
 fn has_time_zone(mut events: &[u8]) -> bool {
     let algorithm = ChecksumAlgorithm::Crc32;
     let first = next_event(&mut events, algorithm).and_then(|_| first_statement(events, algorithm));
-    let has_zone =
-        |body: &[u8]| QueryEvent::parse_body(body).is_ok_and(|query| query.has_time_zone);
+    let has_zone = |body: &[u8]| {
+        QueryEvent::parse_body(body).is_ok_and(|query| query.time_zone_span.is_some())
+    };
     first.ok().flatten().is_some_and(|body| has_zone(&body))
 }
 

@@ -15,11 +15,15 @@ use tokio::sync::watch;
 use tonic::transport::Channel;
 
 use crate::core::context::NodeContext;
+use crate::core::leadership::require_apply_level;
 use crate::core::log::RaftLogTransactionReader;
 use crate::core::server::ServerHandle;
 use crate::core::shared_state::set_if_changed;
 use crate::feature_state::FeatureState;
 use crate::tasks::BackgroundTasks;
+
+/// The apply level of the binaries that finish the cutover of a table with triggers.
+const TRIGGER_CUTOVER_LEVEL: u32 = 6;
 
 /// The ways into the schema change worker.
 pub(crate) struct SchemaChangeHandlers {
@@ -64,6 +68,10 @@ impl SchemaChangeHost for NodeHost {
 
     fn cluster(&self) -> ClusterId {
         self.context.cluster
+    }
+
+    fn can_all_members_restore_triggers(&self) -> bool {
+        require_apply_level(&self.context.members(), TRIGGER_CUTOVER_LEVEL).is_ok()
     }
 
     fn wall_ms(&self) -> u64 {

@@ -140,6 +140,9 @@ pub trait RoleWatch: ClusterWatch {
     /// has been shutting down for some seconds acknowledges commits that are not accepted.
     fn may_respond(&self, now: Duration) -> bool;
 
+    /// Reports that mysqld has responded to a client's request. A greeting is no such response.
+    fn on_client_response(&self) {}
+
     /// Returns whether this node's mysqld may serve read-only sessions: it is a healthy replica, is
     /// a cluster member, has no errant transactions and has recently heard from the Raft leader.
     fn may_serve_reads(&self) -> bool;

@@ -42,6 +42,9 @@ pub trait SchemaChangeHost: Send + Sync {
     /// Returns whether the cluster follows an external source, or has no writer at all.
     fn has_other_writer(&self) -> bool;
 
+    /// Returns whether any next primary would create the triggers that an interrupted cutover has dropped.
+    fn can_all_members_restore_triggers(&self) -> bool;
+
     /// Waits until [`Self::has_other_writer`] is false. Can be cancelled.
     async fn wait_for_client_writes(&self);
 
@@ -51,7 +54,7 @@ pub trait SchemaChangeHost: Send + Sync {
     /// Shows in the status that a client's change of `table` waits for another. The client's proxy repeats its request.
     fn on_queued(&self, table: String);
 
-    /// Ends `epoch`, because clients could violate foreign keys until a promotion has settled the cutover.
+    /// Ends `epoch`, because clients could bypass foreign keys or triggers until a promotion has settled the cutover.
     async fn on_cutover_interrupted(&self, epoch: Epoch);
 }
 

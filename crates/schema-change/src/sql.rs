@@ -28,6 +28,7 @@ mod row_error;
 mod session_settings;
 mod shadow_table;
 mod statistics;
+mod triggers;
 mod value_check;
 mod work_schemas;
 

@@ -125,6 +125,7 @@ async fn read_restored(datadir: &Path) -> ((GtidSet, Vec<Vec<String>>), GtidSet)
     let options = [
         "--bind-address=127.0.0.1",
         "--loose-mysqlx=OFF",
+        "--secure-file-priv=NULL",
         "--gtid-mode=ON",
         "--enforce-gtid-consistency=ON",
     ];

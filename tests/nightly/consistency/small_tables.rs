@@ -11,7 +11,14 @@ const CHANGES: [&str; 4] = [
     "ALTER TABLE app.t099 ADD w INT",
     "DELETE FROM app.t129",
 ];
-const CHANGED: [&str; 4] = ["app.t000", "app.t050", "app.t099", "app.t129"];
+const MARKS: [&str; 6] = [
+    "app.t000",
+    "app.t050",
+    "app.t099",
+    "app.t129",
+    "table app.t050",
+    "table app.t099",
+];
 const SNAPSHOTS: &str = "SELECT COUNT_STAR FROM performance_schema.events_statements_summary_global_by_event_name \
                          WHERE EVENT_NAME = 'statement/sql/begin'";
 
@@ -58,7 +65,7 @@ async fn check_small_tables(name: &str, verify_config: &str, is_requested: bool)
             .await
             .expect_err("the replica differs");
     }
-    wait_for_marks(&cluster, replica, &CHANGED).await;
+    wait_for_marks(&cluster, replica, &MARKS).await;
     wait_for_marks(&cluster, cluster.others(primary)[1], &[]).await;
     cluster.stop();
 }

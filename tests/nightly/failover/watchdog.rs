@@ -1,10 +1,11 @@
 //! Tests that the watchdog kills a stalled mysqld only when another server can take over.
 
+use std::ops::Range;
 use std::time::Duration;
 
-use quorate_tests::{Cluster, ClusterOptions, Signal, SqlClient, eventually};
+use quorate_tests::{Cluster, ClusterOptions, Signal, SqlClient, wait_for};
 use quorate_types::NodeId;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::BINARY;
 
@@ -92,37 +93,36 @@ async fn open_sessions_work_while_all_logins_are_blocked() {
     let cluster = Cluster::start("watchdog-logins", BINARY, options).await;
     let primary = cluster.wait_for_primary(TIMEOUT).await;
     let (node, mut session) = (cluster.node(primary), cluster.connect(primary).await);
-    let (pid, mut locker, mut creator) = (node.mysqld_pid(), node.root().await, node.root().await);
-    let mut killer = node.root().await;
-    session.run_all(&["SELECT 1"]).await;
-    // The statement waits for this row while it holds the lock that logins need.
-    locker
-        .run_all(&["BEGIN", "SELECT 1 FROM mysql.user FOR UPDATE"])
-        .await;
-    let read_meanwhile = async {
-        let is_blocked = async || {
-            timeout(
-                Duration::from_secs(1),
-                SqlClient::connect_root(&node.socket()),
-            )
-            .await
-            .is_err()
-        };
-        assert!(eventually(TIMEOUT, is_blocked).await, "logins still work");
-        killer.kill_idle_control_sessions().await;
-        for _ in 0..50 {
-            session
-                .run_within("SELECT 1", PRIMARY_STALL)
-                .await
-                .expect("the open session works");
-            sleep(Duration::from_millis(500)).await;
-        }
-        locker.run_all(&["ROLLBACK"]).await;
+    let (pid, mut killer, mut creator) = (node.mysqld_pid(), node.root().await, node.root().await);
+    // Hashing the passwords takes about 25 s, all under the lock that logins need.
+    let create = |numbers: Range<u32>| {
+        let users = numbers.map(|n| format!("u{n} IDENTIFIED BY '{n:0240}'"));
+        format!("CREATE USER {}", Vec::from_iter(users).join(","))
     };
-    let (created, ()) = tokio::join!(
-        creator.run_within("CREATE USER late", 2 * TIMEOUT),
-        read_meanwhile
-    );
+    let started = Instant::now();
+    creator.run_all(&[&create(0..100)]).await;
+    let statement = create(100..(2500.0 / started.elapsed().as_secs_f64()) as u32 + 200);
+    let mut creating =
+        tokio::spawn(async move { creator.run_within(&statement, 4 * TIMEOUT).await });
+    let is_blocked = async || {
+        timeout(
+            Duration::from_secs(1),
+            SqlClient::connect_root(&node.socket()),
+        )
+        .await
+        .is_err()
+    };
+    assert!(wait_for(TIMEOUT, is_blocked).await, "logins still work");
+    killer.kill_idle_control_sessions().await;
+    let created = loop {
+        session
+            .run_within("SELECT 1", PRIMARY_STALL)
+            .await
+            .expect("the open session works");
+        if let Ok(created) = timeout(Duration::from_millis(500), &mut creating).await {
+            break created.expect("the task failed");
+        }
+    };
     created.expect("the statement succeeds");
     assert_eq!(node.mysqld_pid(), pid);
     cluster.stop();

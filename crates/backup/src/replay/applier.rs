@@ -74,9 +74,9 @@ impl<'a> ArchiveApplier<'a> {
         }
         let mut accepted = backup_upper_bound.clone();
         accepted.union(&stage.required_gtids);
-        let mut executed = session.gtid_executed().await?;
+        let (mut files, mut executed) = (stage.files.clone(), session.gtid_executed().await?);
         while !executed.contains_set(&stage.required_gtids) {
-            let mut log = ArchiveTransactionSource::new(stage.files.clone(), accepted.clone());
+            let mut log = ArchiveTransactionSource::new(files, accepted.clone());
             if self.merges {
                 log = log.with_merging(executed);
             }
@@ -88,6 +88,7 @@ impl<'a> ArchiveApplier<'a> {
             session.stop_replication_and_reset().await?;
             executed = session.gtid_executed().await?;
             self.add_merged_gtids(session, &log, &mut executed).await?;
+            files = log.remaining_files();
         }
         let later = executed.difference(&accepted);
         ensure!(

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -31,6 +32,8 @@ const CHUNK_BYTES: usize = 1 << 20;
 /// Merged transactions are applied one at a time. A larger transaction gains more from running in parallel than from
 /// saving its commit.
 const MERGED_MEMBER_BYTES_MAX: u64 = 8 << 10;
+/// Shorter runs save less than the gaps in their GTIDs cost.
+const MERGED_MEMBERS_MIN: usize = 8;
 const MERGED_BYTES_MAX: u64 = 512 << 10;
 
 /// A `CommittedLog` over the planned ranges of the archive files. It serves nothing after the
@@ -52,8 +55,10 @@ pub(crate) struct ArchiveTransactionSource {
 struct TransactionMerging {
     /// The transactions that the server had when the source was created.
     executed: GtidSet,
-    /// The members of each run that was read, by the GTID that stands for it.
-    runs: Mutex<BTreeMap<Gtid, GtidSet>>,
+    /// The file number and the members of each run that was read, by the GTID that stands for it.
+    runs: Mutex<BTreeMap<Gtid, (u64, GtidSet)>>,
+    /// The number of the latest file with an applied run. A run waits for all earlier transactions.
+    reached_file: AtomicU64,
 }
 
 /// The archive file that is currently being read, with the positions of its planned transactions.
@@ -124,8 +129,12 @@ impl ArchiveTransactionSource {
     /// Merges runs of small transactions that are not in `executed`. The server then gets only one GTID of each run,
     /// so the caller must give it those that [`Self::take_merged`] returns.
     pub(crate) fn with_merging(self, executed: GtidSet) -> Self {
-        let runs = Mutex::default();
-        let merging = Some(Arc::new(TransactionMerging { executed, runs }));
+        let (runs, reached_file) = Default::default();
+        let merging = Some(Arc::new(TransactionMerging {
+            executed,
+            runs,
+            reached_file,
+        }));
         Self { merging, ..self }
     }
 
@@ -133,15 +142,25 @@ impl ArchiveTransactionSource {
     pub(crate) fn take_merged(&self, executed: &GtidSet) -> GtidSet {
         let mut applied = GtidSet::new();
         if let Some(merging) = &self.merging {
-            merging.runs.lock().retain(|gtid, members| {
+            merging.runs.lock().retain(|gtid, (file, members)| {
                 let is_applied = executed.contains(*gtid);
                 if is_applied {
                     applied.union(members);
+                    merging.reached_file.fetch_max(*file, Ordering::Relaxed);
                 }
                 !is_applied
             });
         }
         applied.difference(executed)
+    }
+
+    /// Returns the files without those that [`Self::take_merged`] has shown to be applied completely.
+    pub(crate) fn remaining_files(&self) -> Vec<ArchiveFileRange> {
+        let reached = self
+            .merging
+            .as_ref()
+            .map_or(0, |merging| merging.reached_file.load(Ordering::Relaxed));
+        self.files[reached.saturating_sub(1) as usize..].to_vec()
     }
 
     /// Returns the first error that occurred while reading the archive, if any.
@@ -209,7 +228,7 @@ impl ArchiveTransactionSource {
             let merged = self
                 .merging
                 .as_ref()
-                .map(|merging| merging.merge(&mut reader, spans));
+                .map(|merging| merging.merge(number, &mut reader, spans));
             let (transaction, count) = match merged.transpose()?.flatten() {
                 Some(merged) => merged,
                 None => (open.transaction(&mut reader, span, bytes_max)?, 1),
@@ -234,6 +253,7 @@ impl TransactionMerging {
     /// Returns the run at the start of `spans` and its length, or `None` if the first transaction stays alone.
     fn merge(
         &self,
+        file: u64,
         reader: &mut ForwardReader<'_>,
         spans: &[BinlogTransactionRange],
     ) -> std::io::Result<Option<(AcceptedTransaction, usize)>> {
@@ -257,14 +277,16 @@ impl TransactionMerging {
             }
             count += 1;
         }
-        let (Some(run), [_, .., last]) = (run, &spans[..count]) else {
+        let (Some(run), [.., last]) =
+            (run.filter(|_| count >= MERGED_MEMBERS_MIN), &spans[..count])
+        else {
             return Ok(None);
         };
         let mut members = GtidSet::new();
         for span in &spans[..count] {
             members.insert(span.gtid);
         }
-        self.runs.lock().insert(last.gtid, members);
+        self.runs.lock().insert(last.gtid, (file, members));
         Ok(Some((complete(last.gtid, run.into_events()), count)))
     }
 }

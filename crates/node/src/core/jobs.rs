@@ -54,8 +54,17 @@ pub(crate) struct JobRunner<N, H: Host> {
     /// Set while mysqld, started by this node, is left running with a problem that only an operator
     /// can fix.
     awaits_operator: AtomicBool,
+    optional_clone: parking_lot::Mutex<OptionalClone>,
     /// The preflight findings that were already logged, so that each is logged only once.
     logged_findings: parking_lot::Mutex<Vec<PreflightFinding>>,
+}
+
+/// The one attempt to clone an empty server that could also replay the log.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OptionalClone {
+    Unused,
+    Requested,
+    Used,
 }
 
 impl<N: Net, H: Host> JobRunner<N, H> {
@@ -76,6 +85,7 @@ impl<N: Net, H: Host> JobRunner<N, H> {
             resume_failures: resume::MysqldStartFailureCounter::default(),
             connections,
             awaits_operator: AtomicBool::new(false),
+            optional_clone: parking_lot::Mutex::new(OptionalClone::Unused),
             logged_findings: parking_lot::Mutex::default(),
         })
     }

@@ -258,11 +258,14 @@ impl RoleWatch for ClientAdmissionState {
         allowed
     }
 
-    fn may_respond(&self, now: Duration) -> bool {
+    fn on_client_response(&self) {
         // Reading first keeps the cache line shared between the gate's threads.
         if !self.has_responded.load(Ordering::Relaxed) {
             self.has_responded.store(true, Ordering::Relaxed);
         }
+    }
+
+    fn may_respond(&self, now: Duration) -> bool {
         let pinged_at = Duration::from_millis(self.pinged_at_ms.load(Ordering::Acquire));
         now < pinged_at + PING_VALIDITY || !Rule::ResponsesNeedPing.holds()
     }

@@ -545,7 +545,9 @@ impl PumpHooks for LeaseCheckingForwardHooks<'_> {
     }
 
     fn on_sent_to_client(&mut self, bytes: &[u8]) {
-        self.has_responded = true;
+        if !std::mem::replace(&mut self.has_responded, true) {
+            self.service.parts.role.on_client_response();
+        }
         if self.greeting.session_id().is_none() {
             self.greeting.server_sent(bytes);
             if let Some(id) = self.greeting.session_id() {

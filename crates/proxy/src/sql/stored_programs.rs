@@ -11,6 +11,7 @@ use crate::sql::names::{
 };
 use crate::sql::setting_readers::SettingReaders;
 use crate::sql::{SqlDialect, SqlToken, SqlTokenizer};
+use quorate_sql::{DdlTarget, StatementKind, split_statements};
 use quorate_wire::v1::ProxyPrograms;
 
 /// The names of a server's stored programs and views, without schemas, grouped by their possible
@@ -115,12 +116,12 @@ impl StoredPrograms {
     /// Returns whether a statement may run a program with untracked effects. Called for every
     /// statement.
     pub(crate) fn may_run_untracked(&self, text: &[u8], dialect: SqlDialect) -> bool {
-        mentions_any(text, dialect, &self.untracked)
+        may_run_any(text, dialect, &self.untracked)
     }
 
     /// Returns whether a statement may run a program that uses `LAST_INSERT_ID()`.
     pub(crate) fn may_read_insert_id(&self, text: &[u8], dialect: SqlDialect) -> bool {
-        mentions_any(text, dialect, &self.insert_id_readers)
+        may_run_any(text, dialect, &self.insert_id_readers)
     }
 
     pub(crate) fn has_connection_id_readers(&self) -> bool {
@@ -129,7 +130,7 @@ impl StoredPrograms {
 
     /// Returns whether a statement may run a program that uses `CONNECTION_ID()`.
     pub(crate) fn may_read_connection_id(&self, text: &[u8], dialect: SqlDialect) -> bool {
-        mentions_any(text, dialect, &self.connection_id_readers)
+        may_run_any(text, dialect, &self.connection_id_readers)
     }
 
     /// Returns whether a statement certainly runs no function, view or trigger. Procedures are not
@@ -155,6 +156,21 @@ impl StoredPrograms {
         let name = name.and_then(unquoted_name);
         name.is_some_and(|name| self.tracked_procedures.contains(&name.to_ascii_lowercase()))
     }
+}
+
+/// Returns whether a command may run one of the programs. One `ALTER TABLE` or index statement runs none, although it may
+/// name a table with triggers.
+fn may_run_any(text: &[u8], dialect: SqlDialect, names: &SqlObjectNameSet) -> bool {
+    let only_changes_a_table = || {
+        let kind = StatementKind::of(SqlTokenizer::with_dialect(text, dialect));
+        matches!(
+            kind,
+            StatementKind::Alter(DdlTarget::Table)
+                | StatementKind::Create(DdlTarget::Index)
+                | StatementKind::Drop(DdlTarget::Index)
+        ) && split_statements(text, dialect).len() == 1
+    };
+    mentions_any(text, dialect, names) && !only_changes_a_table()
 }
 
 impl From<&StoredPrograms> for ProxyPrograms {
@@ -276,6 +292,19 @@ mod tests {
                 "{text}"
             );
         }
+    }
+
+    #[test]
+    fn altering_a_table_fires_no_trigger() {
+        let runs = |sql: &str| {
+            programs(&["t"], &[]).may_run_untracked(sql.as_bytes(), SqlDialect::DEFAULT)
+        };
+        let commands = [
+            "ALTER TABLE t FORCE",
+            "CREATE INDEX i ON t (a)",
+            "ALTER TABLE t FORCE; DELETE FROM t",
+        ];
+        assert_eq!(commands.map(runs), [false, false, true]);
     }
 
     #[test]

@@ -68,7 +68,7 @@ pub(super) async fn run_under_lock<L: CommittedLog>(
         return Ok(LockedStepOutcome::TimedOut);
     };
     let result = match result {
-        Ok(true) => swapper.swap(copier).await.map(|()| true),
+        Ok(true) => swapper.swap(copier, killer).await.map(|()| true),
         not_ready => not_ready,
     };
     copier.is_locked = false;

@@ -10,7 +10,7 @@ use quorate_types::SchemaChangeSpec;
 
 use super::compare::ShadowTableComparison;
 use super::definition::{TableDefinition, count_partitions, show_create};
-use super::dependents::refuse_dependent_objects;
+use super::dependents::refuse_reserved_name;
 use super::existing_table::use_schema_sql;
 use super::foreign_keys::{AlteredTable, ForeignKeyCutover, WatchedParents};
 use super::key::{KeyText, refuse_time_zone_dependent_checks};
@@ -18,6 +18,7 @@ use super::key_range::KeyedTable;
 use super::lossy::{refuse_invalid_date_hazards, refuse_invalid_key_dates, refuse_padded_columns};
 use super::plan::ShadowTableCopyPlan;
 use super::shadow_table::{ExpectedDefinitions, create_shadow_table};
+use super::triggers::TableTriggers;
 use super::work_schemas::AlterTempSchemaSql;
 use super::{
     AlterError, NoCommonUniqueKeyError, OnlineAlterRejectionReason, SHADOW_SCHEMA, refuse,
@@ -49,6 +50,7 @@ pub struct ShadowTableCopy {
     pub(super) watched: WatchedParents,
     /// The tables that were connected with this one by foreign keys when that was last checked.
     pub(super) related: ForeignKeyCutover,
+    pub(super) triggers: TableTriggers,
     /// The optimizer hints, if any, that set the variables with which rows are inserted.
     variable_hints: String,
     pub(super) alteration: SchemaChangeSpec,
@@ -81,10 +83,12 @@ impl ShadowTableCopy {
     ) -> Result<Self, AlterError> {
         session_settings::parse_clauses(alteration)?;
         let table = TableName::from_alteration(alteration);
-        refuse_dependent_objects(session, &table).await?;
+        refuse_reserved_name(&table)?;
+        let triggers = TableTriggers::of(session, &table).await?;
         AlterTempSchemaSql::create(session, progress).await?;
         let result = async {
             let expected = create_shadow_table(session, alteration).await?;
+            triggers.try_and_save(session).await?;
             let uses_copy = expected.uses_copy_algorithm;
             let copy = Self::resume(session, alteration, started_s, expected).await?;
             let AlteredTable { old, new, .. } = &copy.definitions;
@@ -105,13 +109,21 @@ impl ShadowTableCopy {
         session: &mut AdminSession,
         table: &TableName,
     ) -> Result<(), AlterError> {
-        refuse_dependent_objects(session, table).await?;
+        refuse_reserved_name(table)?;
         match TableDefinition::of(session, table).await?.keys.is_empty() {
             true => refuse(OnlineAlterRejectionReason::NoSharedKey(
                 NoCommonUniqueKeyError::NoUniqueKey,
             )),
             false => Ok(()),
         }
+    }
+
+    /// Refuses a table that has triggers.
+    pub async fn refuse_triggers(
+        session: &mut AdminSession,
+        table: &TableName,
+    ) -> Result<(), AlterError> {
+        TableTriggers::refuse_any(session, table).await
     }
 
     /// Resumes the copy into an existing shadow table. `expected` comes from
@@ -181,8 +193,10 @@ impl ShadowTableCopy {
             return refuse(OnlineAlterRejectionReason::NumbersWithForeignKey);
         }
         comparison.orphan_checks.clone_from(&watched.orphan_checks);
+        let (triggers, _) = TableTriggers::load(session).await?;
         session.run(COPY_ACTION, "COMMIT").await?;
         Ok(Self {
+            triggers,
             plan,
             original_rows,
             shadow_rows,
@@ -243,10 +257,10 @@ impl ShadowTableCopy {
             .await
     }
 
-    /// Returns whether the table has or gets foreign keys, or is referenced by any.
+    /// Returns whether the cutover must move foreign keys or triggers, which takes several statements.
     #[must_use]
-    pub fn involves_foreign_keys(&self) -> bool {
-        self.related.is_needed()
+    pub fn needs_settling(&self) -> bool {
+        self.related.is_needed() || !self.triggers.is_empty()
     }
 
     #[must_use]

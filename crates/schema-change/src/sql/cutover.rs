@@ -5,16 +5,16 @@ use std::collections::BTreeSet;
 
 use quorate_binlog::EquivalentAlter;
 use quorate_mysqld::{AdminSession, AdminSessionError, TableName, comma_list};
-use quorate_sql::quote_name;
+use quorate_sql::{quote, quote_name};
 use quorate_types::GUARD_COLUMN;
 
 use super::copy::ShadowTableCopy;
 use super::create_table::CreateTable;
 use super::definition::TableDefinition;
-use super::dependents::refuse_dependent_objects;
 use super::foreign_keys::ForeignKeyCutover;
 use super::session_settings::{client_setting, run_with_client_settings};
 use super::shadow_table::add_guard_column;
+use super::triggers::TableTriggers;
 use super::work_schemas::AlterTempSchemaSql;
 use super::{AlterError, OnlineAlterRejectionReason, refuse, statistics};
 
@@ -49,6 +49,7 @@ impl ShadowTableCopy {
             self.table.clone(),
             AlterTempSchemaSql::shadow_table(&self.table),
         ]);
+        tables.extend(self.has_triggers().then(AlterTempSchemaSql::trigger_table));
         let written = tables.iter().map(TableName::quoted);
         let written = written.chain([AlterTempSchemaSql::progress_table()]);
         let mut locks: Vec<_> = written.map(|name| format!("{name} WRITE")).collect();
@@ -75,12 +76,31 @@ impl ShadowTableCopy {
             let (schema, name) = table.literals();
             format!("({schema}, {name})")
         }));
+        // `LOCK TABLES` also locks the tables that the triggers use.
+        let used = self
+            .triggers
+            .identifiers()
+            .into_iter()
+            .map(|name| quote(&name));
+        let used = comma_list(used.chain(["NULL".to_owned()]));
         let sql = format!(
             "SELECT CONCAT_WS(' ', OWNER_THREAD_ID, OWNER_EVENT_ID) FROM performance_schema.metadata_locks \
-             WHERE OBJECT_TYPE = 'TABLE' AND (OBJECT_SCHEMA, OBJECT_NAME) IN ({tables}) AND LOCK_STATUS = 'GRANTED'"
+             WHERE OBJECT_TYPE = 'TABLE' AND ((OBJECT_SCHEMA, OBJECT_NAME) IN ({tables}) OR OBJECT_NAME IN ({used})) \
+             AND LOCK_STATUS = 'GRANTED'"
         );
         let action = "list the metadata locks on the table";
         session.collect_rows(action, &sql, |row| row.text(0)).await
+    }
+
+    #[must_use]
+    pub fn has_triggers(&self) -> bool {
+        !self.triggers.is_empty()
+    }
+
+    /// Returns the statement with which a second session queues for the original table's name.
+    #[must_use]
+    pub fn standby_lock_statement(&self) -> String {
+        format!("LOCK TABLES {} WRITE", self.table.quoted())
     }
 
     pub async fn unlock(&self, session: &mut AdminSession) -> Result<(), AdminSessionError> {
@@ -113,19 +133,20 @@ impl ShadowTableCopy {
         &self,
         session: &mut AdminSession,
     ) -> Result<bool, AlterError> {
-        if CreateTable::read(session, &self.table).await?.digest() != self.expected.original {
+        if CreateTable::read(session, &self.table).await?.digest() != self.expected.original
+            || TableTriggers::of(session, &self.table).await? != self.triggers
+        {
             return refuse(OnlineAlterRejectionReason::ConcurrentAlter {
                 table: self.table.clone(),
             });
         }
-        refuse_dependent_objects(session, &self.table).await?;
         self.sync_auto_increment(session).await?;
         Ok(self.find_related(session).await? == self.related)
     }
 
     /// Renames the shadow table into the original's place, and commits. Both tables must contain the same rows.
     ///
-    /// If the table [involves foreign keys](ShadowTableCopy::involves_foreign_keys), the caller must afterwards call
+    /// If the cutover [needs settling](ShadowTableCopy::needs_settling), the caller must afterwards call
     /// [`ForeignKeyCutover::settle`] under the same lock, whatever the result.
     ///
     /// # Errors
@@ -148,6 +169,7 @@ impl ShadowTableCopy {
         }
         let marker = self.related.marker_rename();
         let comment = self.equivalent_alter(session).await?.to_comment();
+        self.triggers.remove(session).await?;
         let sql = format!("RENAME TABLE {table} TO {old}, {new} TO {table}{marker}{comment}");
         Ok(run_with_client_settings(session, &self.alteration, (action, &sql)).await?)
     }

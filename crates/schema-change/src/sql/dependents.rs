@@ -1,31 +1,18 @@
-//! Refuses online schema changes of tables whose dependent objects (triggers, some `CHECK` constraints)
-//! would not survive the cutover.
+//! Refuses online schema changes of Quorate's own tables, and of those with a `CHECK` constraint that would not survive
+//! the cutover.
 
 use quorate_mysqld::{AdminSession, TableName};
 
 use super::work_schemas::AlterTempSchemaSql;
 use super::{AlterError, OnlineAlterRejectionReason, refuse};
 
-/// Refuses Quorate's internal tables, and tables with triggers, which would stay attached to the original table.
-pub(super) async fn refuse_dependent_objects(
-    session: &mut AdminSession,
-    table: &TableName,
-) -> Result<(), AlterError> {
-    if AlterTempSchemaSql::is_reserved(table) {
-        return refuse(OnlineAlterRejectionReason::ReservedName {
+pub(super) fn refuse_reserved_name(table: &TableName) -> Result<(), AlterError> {
+    match AlterTempSchemaSql::is_reserved(table) {
+        true => refuse(OnlineAlterRejectionReason::ReservedName {
             table: table.clone(),
-        });
+        }),
+        false => Ok(()),
     }
-    let action = "check the table for triggers";
-    let (schema, name) = table.literals();
-    let sql = format!(
-        "SELECT TRIGGER_NAME FROM information_schema.TRIGGERS \
-         WHERE EVENT_OBJECT_SCHEMA = {schema} AND EVENT_OBJECT_TABLE = {name} LIMIT 1"
-    );
-    if let Some(trigger) = session.run(action, &sql).await?.scalar() {
-        return refuse(OnlineAlterRejectionReason::Trigger { trigger });
-    }
-    Ok(())
 }
 
 /// Refuses a table with a `CHECK` constraint that references no column. MySQL drops such

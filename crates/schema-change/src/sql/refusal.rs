@@ -22,8 +22,8 @@ pub enum OnlineAlterRejectionReason {
          the unknown table {table}"
     )]
     UnknownWorkTable { table: TableName },
-    #[error("the table has the trigger `{trigger}`, and triggers are not supported")]
-    Trigger { trigger: String },
+    #[error("the trigger `{trigger}` cannot be moved to the changed table: {cause}")]
+    Trigger { trigger: String, cause: String },
     #[error(
         "the CHECK constraint `{check}` references no column, so MySQL would drop it during the \
          cutover"

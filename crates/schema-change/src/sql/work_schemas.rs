@@ -39,6 +39,11 @@ impl AlterTempSchemaSql {
         TableName::new(RETIRED_SCHEMA, &table.table)
     }
 
+    /// Returns the table with the definitions of the original table's triggers. It exists only if there are any.
+    pub(super) fn trigger_table() -> TableName {
+        TableName::new(SHADOW_SCHEMA, "quorate_alter_triggers")
+    }
+
     pub(super) fn progress_table() -> String {
         format!(
             "{}.{}",
@@ -208,8 +213,9 @@ impl AlterTempSchemaSql {
     ) -> Result<(), AdminSessionError> {
         let action = "drop the temporary tables of the online schema change";
         let sql = format!(
-            "DROP TABLE IF EXISTS {}",
-            Self::shadow_table(table).quoted()
+            "DROP TABLE IF EXISTS {}, {}",
+            Self::shadow_table(table).quoted(),
+            Self::trigger_table().quoted()
         );
         session.run(action, &sql).await?;
         let sql = format!("DROP DATABASE IF EXISTS {}", quote_name(RETIRED_SCHEMA));

@@ -66,7 +66,7 @@ enum LastStep {
 }
 
 /// Starts a change that makes the column `n` a `BIGINT`, and performs all steps before the cutover.
-async fn copy_until_cutover(
+pub(crate) async fn copy_until_cutover(
     copier: &mut AdminSession,
     schema: &str,
     table: &str,

@@ -7,3 +7,4 @@ mod conversions;
 mod interrupted_cutover;
 mod lossy_changes;
 mod row_check;
+mod triggers;

@@ -47,11 +47,11 @@ async fn optimize_runs_online_with_the_result_of_mysql() {
         cluster.node(primary).root().await,
         cluster.node(primary).ports,
     );
-    for table in ["app.t", "app.triggered"] {
+    for table in ["app.t", "app.keyless"] {
         create_large_table(&mut root, table).await;
     }
     root.run_all(&[
-        "CREATE TRIGGER app.stamp BEFORE INSERT ON app.triggered FOR EACH ROW SET NEW.n = 1",
+        "ALTER TABLE app.keyless DROP PRIMARY KEY",
         "CREATE TABLE app.small (id INT PRIMARY KEY)",
         "CREATE USER writer, designer, operator",
         "GRANT SELECT, INSERT, RELOAD ON *.* TO operator",
@@ -64,10 +64,7 @@ async fn optimize_runs_online_with_the_result_of_mysql() {
         ("writer", "OPTIMIZE TABLE t, mysql.user"),
         ("writer", "OPTIMIZE TABLE t, app.t"),
         ("writer", "OPTIMIZE TABLE t"),
-        (
-            "writer",
-            "OPTIMIZE TABLES small, missing, app.`t`, triggered",
-        ),
+        ("writer", "OPTIMIZE TABLES small, missing, app.`t`, keyless"),
         ("writer", "DO 1; OPTIMIZE TABLE t; DO 2"),
     ];
     let mut through_port = Vec::new();
@@ -78,7 +75,7 @@ async fn optimize_runs_online_with_the_result_of_mysql() {
     }
     let logged = logged_optimizations(&mut root).await;
     let is_plain = |name: &str| logged.iter().any(|sql| sql.ends_with(name));
-    assert!(is_plain("small") && is_plain("triggered"), "{logged:?}");
+    assert!(is_plain("small") && is_plain("keyless"), "{logged:?}");
     assert!(!is_plain(" t") && !is_plain("`t`"), "{logged:?}");
     for ((user, sql), result) in cases.into_iter().zip(through_port) {
         assert_eq!(result, results(ports.mysql, user, sql).await, "{sql}");

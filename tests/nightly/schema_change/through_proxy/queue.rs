@@ -12,14 +12,13 @@ async fn only_copies_and_related_tables_wait() {
     let (cluster, _certs) = start_with_policy("alter-queue", 1, "online_or_plain").await;
     let node = cluster.wait_for_primary(TIMEOUT).await;
     let mut sql = connect(&cluster, node).await;
-    for table in ["t", "copied", "stamped", "keyless", "child"] {
+    for table in ["t", "copied", "keyless", "child"] {
         create_large_table(&mut sql, table).await;
     }
     let mut root = cluster.node(node).root().await;
     root.run_all(&[
         "USE app",
-        "CREATE TRIGGER a BEFORE INSERT ON stamped FOR EACH ROW SET NEW.n = 1",
-        "CREATE TRIGGER b BEFORE INSERT ON child FOR EACH ROW SET NEW.n = 1",
+        "ALTER TABLE child DROP PRIMARY KEY",
         "ALTER TABLE keyless DROP PRIMARY KEY",
         "ALTER TABLE child ADD FOREIGN KEY (id) REFERENCES t (id)",
     ])
@@ -33,11 +32,7 @@ async fn only_copies_and_related_tables_wait() {
         pending.push(spawn_statement(connect(&cluster, node).await, statement));
     }
     let mut sql = connect(&cluster, node).await;
-    sql.run_all(&[
-        "ALTER TABLE stamped MODIFY n BIGINT",
-        "ALTER TABLE keyless MODIFY n BIGINT",
-    ])
-    .await;
+    sql.run_all(&["ALTER TABLE keyless MODIFY n BIGINT"]).await;
 
     let is_listed = async || {
         let status = cluster.run_command(node, &["status"]).await;

@@ -27,7 +27,7 @@ use tokio::time::Instant;
 
 use self::isolated_server::TempCloneServerConfig;
 use self::progress::CloneProgressCounter;
-use super::{CloneError, JobAbortReason, JobError, JobRunner};
+use super::{CloneError, JobAbortReason, JobError, JobRunner, OptionalClone};
 use crate::core::leader::clone_permits::GrantedClonePermit;
 use crate::core::mark_file;
 use crate::core::server::applier::{has_donor, log_needs_another_server};
@@ -45,6 +45,23 @@ impl<N: Net, H: Host> JobRunner<N, H> {
     /// Clones the server from a donor. The old data directory stays in place until the copy has
     /// been verified.
     pub(super) async fn clone_server(
+        &self,
+        state: &mut MysqldProcessAndSessions<N, H>,
+    ) -> Result<(), JobError> {
+        let is_optional = *self.optional_clone.lock() == OptionalClone::Requested;
+        if is_optional {
+            *self.optional_clone.lock() = OptionalClone::Used;
+        }
+        match self.clone_from_donor(state).await {
+            Err(error @ JobError::Clone(_)) if is_optional => {
+                self.context.shared.clone_warning.send_replace(None);
+                Err(JobAbortReason::ReplayInstead(error_chain(&error)).into())
+            }
+            result => result,
+        }
+    }
+
+    async fn clone_from_donor(
         &self,
         state: &mut MysqldProcessAndSessions<N, H>,
     ) -> Result<(), JobError> {

@@ -159,6 +159,8 @@ pub(crate) enum CloneError {
 pub(crate) enum JobAbortReason {
     #[error("no donor is available to clone from, so this server keeps its data")]
     NoDonor,
+    #[error("replaying the log instead of a clone: {0}")]
+    ReplayInstead(String),
     #[error("writes would stop before the clone has finished, so this server keeps its data")]
     CloneFillsLog,
     #[error("the server's data differs from that of the last primary")]

@@ -19,7 +19,7 @@ use tokio::time::timeout;
 
 use super::gtid_recovery::log_read_error;
 use super::read_only_start::StartupPasswordResetMode;
-use super::{JobError, JobRunner, MustCloneReason};
+use super::{JobError, JobRunner, MustCloneReason, OptionalClone};
 use crate::core::server::applier::has_serving_primary;
 use crate::core::server::connector::ServerAccessError;
 use crate::core::server::state::{MysqldProcessAndSessions, RunningMysqldProcess};
@@ -249,7 +249,11 @@ impl<N: Net, H: Host> JobRunner<N, H> {
             .seek(&executed)
             .await;
         let next = position.map_err(log_read_error)?;
-        if executed.is_empty() && is_clone_faster(&self.context.cluster_view(), identity.version) {
+        if executed.is_empty()
+            && *self.optional_clone.lock() == OptionalClone::Unused
+            && is_clone_faster(&self.context.cluster_view(), identity.version)
+        {
+            *self.optional_clone.lock() = OptionalClone::Requested;
             return Err(MustCloneReason::ReplayIsSlower.into());
         }
         if let Some(reason) = self.replay_divergence_risk(next, &executed).await?

@@ -181,15 +181,19 @@ impl SchemaChangeWorker {
         change.followed.known_from = self.wait_for_applied_log(session).await?.next().0;
         let alteration = change.alteration();
         self.hide_from_feed(session).await?;
-        let result =
-            ShadowTableCopy::begin(session, &alteration, change.started_s, &change.to_json()).await;
-        let copy = match result {
+        let result = async {
+            if !self.host.can_all_members_restore_triggers() {
+                ShadowTableCopy::refuse_triggers(session, &change.table_name()).await?;
+            }
+            ShadowTableCopy::begin(session, &alteration, change.started_s, &change.to_json()).await
+        };
+        let copy = match result.await {
             Ok(copy) => copy,
             Err(error) => return Ok(Err(error)),
         };
         change.made_with_extended_key = copy.has_extended_key();
         change.expected = Some(copy.expected_definitions().clone());
-        change.made = !change.made_with_extended_key && !copy.involves_foreign_keys();
+        change.made = !change.made_with_extended_key && !copy.needs_settling();
         AlterTempSchemaSql::write_progress(session, &change.to_json())
             .await
             .map_err(SchemaChangeError::interrupted)?;

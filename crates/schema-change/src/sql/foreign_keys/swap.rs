@@ -16,6 +16,7 @@ use super::constraint::ForeignKey;
 use super::parents::AlteredTable;
 use super::plan::ForeignKeyPlan;
 use super::stand_ins::find_parent;
+use crate::sql::triggers::TableTriggers;
 use crate::sql::work_schemas::AlterTempSchemaSql;
 use crate::sql::{
     AlterError, ForeignKeyRefusal, OnlineAlterRejectionReason, RETIRED_SCHEMA, SHADOW_SCHEMA,
@@ -173,8 +174,8 @@ impl ForeignKeyCutover {
         }
     }
 
-    /// Completes a cutover whose tables have been swapped, or undoes one whose tables have not. Afterwards no foreign
-    /// key connects a table of the application with one of Quorate's. Changes nothing if that is already so.
+    /// Completes a cutover whose tables have been swapped, or undoes one whose tables have not. Afterwards the table has
+    /// its triggers, and no foreign key connects a table of the application with one of Quorate's. Changes nothing if that is already so.
     ///
     /// # Errors
     /// Fails if the server rejects a statement, or does not grant a lock within a second. The call can be repeated.
@@ -188,7 +189,7 @@ impl ForeignKeyCutover {
         session: &mut AdminSession,
         tables: &[TableName],
     ) -> Result<(), AdminSessionError> {
-        if !has_marker(tables) {
+        if !may_be_unsettled(tables) {
             return Ok(());
         }
         // Clients queue behind a pending lock on a related table.
@@ -208,10 +209,10 @@ impl ForeignKeyCutover {
     /// an error would stop all writes permanently. The schema change worker retries later.
     ///
     /// # Errors
-    /// Fails if the connection is lost.
+    /// Fails if the connection is lost, or the table would take writes without its triggers.
     pub async fn settle_before_writes(session: &mut AdminSession) -> Result<(), AdminSessionError> {
         let tables = AlterTempSchemaSql::list_tables(session).await?;
-        if !has_marker(&tables) {
+        if !may_be_unsettled(&tables) {
             return Ok(());
         }
         session
@@ -230,9 +231,11 @@ impl ForeignKeyCutover {
             // The failed attempt may have dropped the original table, so list the tables again.
             result = Self::settle(session).await;
         }
+        // No write may miss a trigger, so the next promotion must try again.
+        let owes_triggers = result.is_err() && TableTriggers::load(session).await?.1;
         AlterTempSchemaSql::set_hidden(session, false).await?;
         match result {
-            Err(error) if error.session_is_usable() => {
+            Err(error) if error.session_is_usable() && !owes_triggers => {
                 tracing::error!(
                     error = error_chain(&error),
                     "failed to finish the cutover of an online schema change; the table's foreign keys may \
@@ -253,7 +256,7 @@ impl ForeignKeyCutover {
         session: &mut AdminSession,
     ) -> Result<(), AdminSessionError> {
         let tables = AlterTempSchemaSql::list_tables(session).await?;
-        if !has_marker(&tables) {
+        if !may_be_unsettled(&tables) {
             return Ok(());
         }
         let action = "complete the cutover of an online schema change";
@@ -274,14 +277,15 @@ impl ForeignKeyCutover {
             for table in others_in(SHADOW_SCHEMA) {
                 detach(session, table).await?;
             }
-        } else {
+        } else if tables.contains(&marker_in(RETIRED_SCHEMA)) {
             for table in others_in(RETIRED_SCHEMA) {
                 let sql = format!("DROP TABLE {}", table.quoted());
                 run_unchecked(session, "drop the replaced table", &sql).await?;
             }
             reattach_children(session).await?;
         }
-        Ok(())
+        // This comes last, because a table with triggers cannot be renamed into another schema.
+        TableTriggers::restore(session).await
     }
 }
 
@@ -305,8 +309,9 @@ async fn reattach_children(session: &mut AdminSession) -> Result<(), AdminSessio
     run_unchecked(session, action, &sql).await
 }
 
-fn has_marker(tables: &[TableName]) -> bool {
+fn may_be_unsettled(tables: &[TableName]) -> bool {
     tables.iter().any(|table| table.table == MARKER_TABLE)
+        || tables.contains(&AlterTempSchemaSql::trigger_table())
 }
 
 fn marker_in(schema: &str) -> TableName {
