@@ -148,6 +148,7 @@ impl Net for MachineNet {
     async fn connect(&self, to: &Endpoint) -> Result<BoxIo> {
         let (host, port) = self.resolve(to)?;
         self.stall.wait_until_running().await;
+        self.stall.check_reset(turmoil::lookup(host.as_str()))?;
         let stream = TcpStream::connect((host.as_str(), port)).await?;
         finish_connect(self.stall.wrap_outgoing(stream)).await
     }

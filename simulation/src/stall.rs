@@ -71,6 +71,14 @@ impl MachineFreezeSwitch {
         };
     }
 
+    /// Fails if `peer` resets this machine's connections.
+    pub(crate) fn check_reset(&self, peer: IpAddr) -> Result<()> {
+        match self.state().resetting.contains(&peer) {
+            true => Err(std::io::ErrorKind::ConnectionReset.into()),
+            false => Ok(()),
+        }
+    }
+
     fn poll(&self, context: &Context<'_>) -> Poll<()> {
         self.poll_while(context, |state| state.since.is_some())
     }
@@ -147,12 +155,8 @@ impl AsyncRead for FreezableStream {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<Result<()>> {
         ready!(self.stall.poll(context));
-        if self
-            .dialed
-            .is_some_and(|peer| self.stall.state().resetting.contains(&peer))
-        {
-            return Poll::Ready(Err(std::io::ErrorKind::ConnectionReset.into()));
-        }
+        self.dialed
+            .map_or(Ok(()), |peer| self.stall.check_reset(peer))?;
         Pin::new(&mut self.stream).poll_read(context, buffer)
     }
 }

@@ -64,9 +64,11 @@ impl MeasuredCluster<'_> {
         self.cluster.node(self.primary).ports.read_write
     }
 
-    /// Runs a command, in which `NODES` stands for the addresses of the nodes, and waits for the replicas.
+    /// Runs a command, in which `NODES` and `ONE_NODE` stand for addresses, and waits for the replicas.
     async fn run(&self, command: &str) -> anyhow::Result<()> {
         let command = command.replace("NODES", &self.cluster.connection_args().join(" "));
+        let grpc = self.cluster.node(self.primary).ports.grpc;
+        let command = command.replace("ONE_NODE", &format!("--addr 127.0.0.1:{grpc}"));
         shell(self.dir, &format!("{} {command}", self.program)).await?;
         catch_up(&self.socket(), &self.cluster.sockets()).await
     }
@@ -88,13 +90,9 @@ impl MeasuredCluster<'_> {
             "load {file}.sql -- -h127.0.0.1 -P{} -uapp --ssl-mode=DISABLED",
             self.port()
         );
-        let verify = format!(
-            "verify --addr 127.0.0.1:{}",
-            self.cluster.node(self.primary).ports.grpc
-        );
         for (work, command) in [
             ("load", load.as_str()),
-            ("verify", &verify),
+            ("verify", "verify ONE_NODE"),
             ("backup", "backup create store NODES"),
             ("restore", "restore --from store --out before"),
         ] {
@@ -149,7 +147,7 @@ impl MeasuredCluster<'_> {
         self.prepare(&["DELETE FROM d.log"]).await?;
         shell(self.dir, "umask 077 && echo app > password").await?;
         let restore_rows = format!(
-            "restore-rows before --table d.log --yes NODES --write 127.0.0.1:{} --user app --password-file password",
+            "restore-rows before --table d.log --yes ONE_NODE --write 127.0.0.1:{} --user app --password-file password",
             self.port()
         );
         timings

@@ -37,7 +37,10 @@ pub(super) fn leader_exits(cluster: &mut Cluster) -> Result<(), Violation> {
         let old = wait_for_primary(cluster)?;
         cluster.kill_sidecar(old);
         cluster.kill_server(old);
+        // A crashed host of the simulation is silent, but a real kernel refuses the connections.
+        reset_connections_to(cluster, old);
         wait_for_early_election(cluster, old)?;
+        cluster.join_all();
         cluster.start_sidecar(old);
         cluster.run_for(seconds(3))?;
     }
