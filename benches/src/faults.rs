@@ -29,7 +29,9 @@ pub(crate) enum Fault {
     Switchover,
     /// SIGKILL for the processes of the primary's machine, which closes their connections.
     Crash,
-    /// SIGSTOP for the same processes, whose connections stay open.
+    /// SIGKILL for the primary's mysqld alone.
+    ServerCrash,
+    /// SIGSTOP for the processes of the primary's machine, whose connections stay open.
     Freeze,
     /// A crash after 32 more clients have written as fast as they can for 20 s. They stop at the crash.
     BusyCrash,
@@ -58,6 +60,7 @@ async fn write_through(system: &SystemUnderTest, fault: Fault) -> anyhow::Result
     match fault {
         Fault::Switchover => system.switch_over().await?,
         Fault::Crash | Fault::BusyCrash => signal_primary(system, Signal::KILL)?,
+        Fault::ServerCrash => signal_process(system.machines()[0].mysqld, Signal::KILL)?,
         Fault::Freeze => signal_primary(system, Signal::STOP)?,
     }
     // sysbench survives the failover only where its connections do, and would slow down just those systems.
@@ -73,12 +76,16 @@ fn signal_primary(system: &SystemUnderTest, signal: Signal) -> anyhow::Result<()
     let machine = &system.machines()[0];
     // The sidecar is first, so that it cannot report the loss of its server.
     for pid in machine.sidecar.into_iter().chain([machine.mysqld]) {
-        kill_process(
-            Pid::from_raw(pid.try_into()?).context("invalid process ID")?,
-            signal,
-        )?;
+        signal_process(pid, signal)?;
     }
     Ok(())
+}
+
+fn signal_process(pid: u32, signal: Signal) -> anyhow::Result<()> {
+    Ok(kill_process(
+        Pid::from_raw(pid.try_into()?).context("invalid process ID")?,
+        signal,
+    )?)
 }
 
 /// Formats a Markdown table, in which the counts are totals over the rounds.

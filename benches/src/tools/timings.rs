@@ -10,9 +10,11 @@ use tokio::time::Instant;
 /// The work and the size of its input.
 pub(super) type Case<'a> = (&'static str, &'a str);
 
+type ResultsByTool = BTreeMap<String, f64>;
+
 /// The results by case, in the order of their first measurement, and then by tool.
 #[derive(Default)]
-pub(super) struct Timings(Vec<((&'static str, String), BTreeMap<String, f64>)>);
+pub(super) struct Timings(Vec<((&'static str, String), ResultsByTool)>);
 
 impl Timings {
     pub(super) fn record(&mut self, (work, size): Case<'_>, tool: &str, value: f64) {

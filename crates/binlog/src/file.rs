@@ -1,6 +1,6 @@
 //! Streaming scanner for binlog files, which reports their transactions and any corruption.
 
-use std::io::{self, Read};
+use std::io::{self, BufReader, Read};
 
 use bytes::Bytes;
 use crc32fast::Hasher;
@@ -17,6 +17,7 @@ use crate::gtid_event::GtidEvent;
 
 /// The magic number at the start of an unencrypted binlog file.
 pub const MAGIC: [u8; 4] = [0xfe, b'b', b'i', b'n'];
+const READ_BUFFER_BYTES: usize = 256 << 10;
 const MAGIC_ENCRYPTED: [u8; 4] = [0xfd, b'b', b'i', b'n'];
 
 /// Maximum size of a `Previous_gtids` set that is parsed. A set with a million gaps takes 16 MB.
@@ -91,8 +92,9 @@ pub enum BinlogScanItem {
 /// The scanner buffers at most [`HEAD_BYTES`] of an event, except for the GTID set of a
 /// `Previous_gtids` event. It counts offsets itself, because the positions in event headers have
 /// only 32 bits.
-pub struct BinlogFileScanner<R> {
-    reader: R,
+pub struct BinlogFileScanner<'a> {
+    /// Boxed so that the scanner is compiled once, with this crate's optimization level.
+    reader: BufReader<Box<dyn Read + Send + 'a>>,
     offset: u64,
     algorithm: ChecksumAlgorithm,
     server_version: String,
@@ -119,10 +121,10 @@ enum BinlogScanPhase {
 /// transaction's class.
 type EventOutcome = Result<(PositionInTransaction, Option<RollbackEligibility>), FileCorruption>;
 
-impl<R: Read> BinlogFileScanner<R> {
-    pub fn new(reader: R) -> Self {
+impl<'a> BinlogFileScanner<'a> {
+    pub fn new(reader: impl Read + Send + 'a) -> Self {
         Self {
-            reader,
+            reader: BufReader::with_capacity(READ_BUFFER_BYTES, Box::new(reader)),
             offset: 0,
             algorithm: ChecksumAlgorithm::Off,
             server_version: String::new(),

@@ -195,7 +195,7 @@ impl<'a> BinlogTailRepairPlanner<'a> {
 ///
 /// # Errors
 /// If a file cannot be read or is encrypted.
-pub fn plan_tail<R: Read>(
+pub fn plan_tail<R: Read + Send>(
     files: impl IntoIterator<Item = (String, R)>,
     is_accepted: &dyn Fn(&Gtid) -> bool,
     checksum_of: &dyn Fn(&Gtid) -> Option<u32>,

@@ -134,10 +134,15 @@ async fn read_restored(datadir: &Path) -> ((GtidSet, Vec<Vec<String>>), GtidSet)
         .args(options)
         .arg(format!("--port={}", free_ports(1)[0]));
     server.start().await;
-    let mut sql = SqlClient::connect_root(&socket).await.unwrap();
-    let purged = sql.value("SELECT @@gtid_purged").await.unwrap();
+    let mut sql = SqlClient::connect_root(&socket)
+        .await
+        .expect("login failed");
+    let purged = sql
+        .value("SELECT @@gtid_purged")
+        .await
+        .expect("query failed");
     (
-        fingerprint(&socket).await.unwrap(),
-        purged.replace('\n', "").parse().unwrap(),
+        fingerprint(&socket).await.expect("no fingerprint"),
+        purged.replace('\n', "").parse().expect("invalid GTID set"),
     )
 }

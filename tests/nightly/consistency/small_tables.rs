@@ -47,12 +47,15 @@ async fn check_small_tables(name: &str, verify_config: &str, is_requested: bool)
         let mut snapshots = async || {
             sql.value(SNAPSHOTS)
                 .await
-                .unwrap()
+                .expect("query failed")
                 .parse::<usize>()
-                .unwrap()
+                .expect("not a number")
         };
         let before = snapshots().await;
-        cluster.run_command(primary, &["verify"]).await.unwrap();
+        cluster
+            .run_command(primary, &["verify"])
+            .await
+            .expect("verify failed");
         let opened = snapshots().await - before;
         assert!((1..TABLES / 4).contains(&opened), "{opened} snapshots");
     }

@@ -150,9 +150,9 @@ async fn waiting_writes_miss_no_trigger_if_the_cutover_is_killed() {
 }
 
 async fn assert_triggers_hold(socket: &Path) {
-    let mut sql = SqlClient::connect_root(socket).await.unwrap();
-    assert_eq!(sql.value(TRIGGERS).await.unwrap(), "one,two");
-    assert_eq!(sql.value(WRONG_ROWS).await.unwrap(), "0");
+    let mut sql = SqlClient::connect_root(socket).await.expect("login failed");
+    assert_eq!(sql.value(TRIGGERS).await.expect("query failed"), "one,two");
+    assert_eq!(sql.value(WRONG_ROWS).await.expect("query failed"), "0");
 }
 
 /// Changes the table, and kills the primary when it sends `first_lost`. Returns that primary's last accepted GTID.
@@ -167,7 +167,10 @@ async fn fail_over_before(
         cluster.node(primary).root().await,
         cluster.connect(survivors[0]).await,
     );
-    let uuid = blocker.value("SELECT @@server_uuid").await.unwrap();
+    let uuid = blocker
+        .value("SELECT @@server_uuid")
+        .await
+        .expect("query failed");
     blocker
         .run_all(&["BEGIN", "SELECT 1 FROM app.written LIMIT 1"])
         .await;
@@ -186,7 +189,10 @@ async fn fail_over_before(
     assert!(is_cut.await, "the primary never sent `{first_lost}`");
     cluster.kill_node(primary).await;
     let next = cluster.wait_for_primary_among(&survivors, TIMEOUT).await;
-    let info = alter.await.unwrap().expect("the change failed");
+    let info = alter
+        .await
+        .expect("the client panicked")
+        .expect("the change failed");
     assert!(info.ends_with("Quorate: online"), "{info}");
     cluster.links.heal();
     cluster.node_mut(primary).start(false);
@@ -196,6 +202,6 @@ async fn fail_over_before(
         .iter()
         .filter(|(source, _)| source.to_string() == uuid)
         .last()
-        .unwrap();
+        .expect("the primary committed nothing");
     format!("{source}:{}", interval.end - 1)
 }

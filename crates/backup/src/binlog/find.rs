@@ -24,7 +24,7 @@ use self::ranking::{FoundTransaction, Ranking, RowCounts};
 use self::report::FindReport;
 use self::unsearched::{UnsearchedPeriod, UnsearchedReason};
 use crate::store::BackupStore;
-use crate::store::archive::{ArchiveCatalog, ArchiveWatermark};
+use crate::store::archive::{ArchiveCatalog, ArchiveWatermark, OPEN_SUFFIX};
 use crate::store::restore_target::RestoreTarget;
 use crate::store::scan::{BinlogTransactionRange, ForwardReader, scan_past_corruption};
 
@@ -114,7 +114,12 @@ pub fn find(args: &FindArgs) -> anyhow::Result<()> {
         store.dir.display()
     );
     let end = ArchiveWatermark::read(&store.archive).map(|mark| mark.at);
-    let (catalog, period) = (ArchiveCatalog::read_live(&store.archive)?, args.period());
+    let (period, mut open_spans) = (args.period(), Vec::new());
+    let catalog = ArchiveCatalog::read_live_with(&store.archive, |span| {
+        open_spans.extend(period.contains(&span.committed).then_some(*span));
+    })?;
+    // The catalog's scan of the open file is reused, unless it ended early.
+    let is_end_intact = catalog.damage_at_end.is_none();
     let mut unsearched =
         UnsearchedPeriod::outside_of(&catalog, &store.archive, &period, end.unwrap_or_else(now))?;
     let mut files = catalog.files;
@@ -129,7 +134,9 @@ pub fn find(args: &FindArgs) -> anyhow::Result<()> {
     let mut searches = TableSearch::for_spellings(args);
     for file in &files {
         let path = file.path(&store.archive);
-        let obstacle = search_file(args, &path, file.bytes, &mut searches)
+        let known_spans =
+            (is_end_intact && file.name.ends_with(OPEN_SUFFIX)).then_some(&open_spans[..]);
+        let obstacle = search_file(args, &path, file.bytes, known_spans, &mut searches)
             .with_context(|| format!("failed to search {}", path.display()))?;
         unsearched.extend(obstacle.and_then(|reason| {
             UnsearchedPeriod::within(&period, file.earliest(&store.archive)..=file.latest, reason)
@@ -157,24 +164,27 @@ fn search_file(
     args: &FindArgs,
     path: &Path,
     listed_bytes: u64,
+    known_spans: Option<&[BinlogTransactionRange]>,
     searches: &mut Vec<TableSearch>,
 ) -> anyhow::Result<Option<UnsearchedReason>> {
     if !path.try_exists()? {
         return Ok(Some(UnsearchedReason::MissingFile));
     }
     let (file, mut spans) = (File::open(path)?, Vec::new());
-    let period = args.period();
-    let scan = scan_past_corruption(path, |span| {
-        spans.extend(period.contains(&span.committed).then_some(*span))
-    })?;
-    let damage = scan
-        .damage
-        .filter(|damage| damage.start_offset < listed_bytes);
+    let (period, mut damage) = (args.period(), None);
+    if known_spans.is_none() {
+        let scan = scan_past_corruption(path, |span| {
+            spans.extend(period.contains(&span.committed).then_some(*span));
+        })?;
+        damage = scan
+            .damage
+            .filter(|damage| damage.start_offset < listed_bytes);
+    }
     if let Some(damage) = &damage {
         eprintln!("warning: {} is corrupt {damage}", path.display());
     }
     let mut reader = ForwardReader::new(&file);
-    for span in &spans {
+    for span in known_spans.unwrap_or(&spans) {
         for search in searches.iter_mut() {
             if let Some(found) = read_changes(&mut reader, span, &search.table)? {
                 search.has_rows |=

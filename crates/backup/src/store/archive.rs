@@ -8,7 +8,7 @@ use chrono::{DateTime, Utc};
 use quorate_types::GtidSet;
 use serde::{Deserialize, Serialize};
 
-use super::scan::{BinlogFileScanResult, scan_binlog};
+use super::scan::{BinlogFileScanResult, BinlogTransactionRange, scan_binlog};
 use crate::store::parse_gtid_set;
 
 /// Lock file held by the only process that may write to the archive.
@@ -160,13 +160,21 @@ impl ArchiveCatalog {
     /// complete transactions of the `.open` file, and pruned files that were copied back. It is
     /// empty if there is no archive.
     pub(crate) fn read_live(dir: &Path) -> anyhow::Result<Self> {
+        Self::read_live_with(dir, |_| ())
+    }
+
+    /// Like [`Self::read_live`], and calls `on_open_transaction` for each transaction of the `.open` file.
+    pub(crate) fn read_live_with(
+        dir: &Path,
+        on_open_transaction: impl FnMut(&BinlogTransactionRange),
+    ) -> anyhow::Result<Self> {
         if !dir.is_dir() {
             return Self::read_saved(dir);
         }
         let (mut catalog, _) = Self::read_with_unlisted(dir)?;
         let name = catalog.next_name() + OPEN_SUFFIX;
         let path = dir.join(&name);
-        match scan_binlog(&path, |_| ()) {
+        match scan_binlog(&path, on_open_transaction) {
             // The last transaction may still be in the process of being written, so only complete
             // ones count.
             Ok(scan) => catalog.add_scanned(name, &path, &scan)?,

@@ -3,7 +3,6 @@
 
 use std::fmt;
 use std::fs::File;
-use std::io::BufReader;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
@@ -15,7 +14,6 @@ use quorate_binlog::{
 };
 use quorate_types::{Gtid, GtidSet};
 
-const READ_BUFFER_BYTES: usize = 1 << 20;
 const READ_AHEAD_BYTES: u64 = 128 << 10;
 /// Size limit for events that are read into memory here. GTID and format description events are
 /// small.
@@ -97,7 +95,7 @@ fn scan_file(
 ) -> anyhow::Result<BinlogFileScanResult> {
     let file = File::open(path).with_context(|| format!("failed to open {}", path.display()))?;
     let event_reader = file.try_clone()?;
-    let mut scanner = BinlogFileScanner::new(BufReader::with_capacity(READ_BUFFER_BYTES, file));
+    let mut scanner = BinlogFileScanner::new(file);
     let mut scan = BinlogFileScanResult::default();
     while let Some(found) = scanner
         .next_item()

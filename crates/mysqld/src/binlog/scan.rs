@@ -1,6 +1,6 @@
 //! Sequential reading of one binlog file, optionally throttled for background scans.
 
-use std::io::{self, BufReader, Read};
+use std::io::{self, Read};
 
 use quorate_binlog::{BinlogFileScanner, BinlogScanItem, ChecksumAlgorithm};
 use tokio::time::Instant;
@@ -8,22 +8,20 @@ use tokio::time::Instant;
 use crate::binlog::error::{RepairError, io_error};
 use crate::host::BinlogFiles;
 
-const READ_BUFFER_BYTES: usize = 256 << 10;
-
 /// Lists the files in the binlog index, oldest first.
 pub(crate) fn list_files(binlogs: &impl BinlogFiles) -> Result<Vec<String>, RepairError> {
     binlogs.list().map_err(io_error("list", "the binlog files"))
 }
 
 /// A sequential scan over the transactions of one binlog file.
-pub(crate) struct BinlogFileScan<R> {
+pub(crate) struct BinlogFileScan {
     file: String,
-    scanner: BinlogFileScanner<BufReader<ThrottledReader<R>>>,
+    scanner: BinlogFileScanner<'static>,
 }
 
-impl<R: Read> BinlogFileScan<R> {
-    pub(crate) fn open<B: BinlogFiles<File = R>>(
-        binlogs: &B,
+impl BinlogFileScan {
+    pub(crate) fn open(
+        binlogs: &impl BinlogFiles,
         file: &str,
         speed: BinlogScanCpuLimit,
     ) -> Result<Self, RepairError> {
@@ -34,7 +32,7 @@ impl<R: Read> BinlogFileScan<R> {
         };
         Ok(Self {
             file: file.to_owned(),
-            scanner: BinlogFileScanner::new(BufReader::with_capacity(READ_BUFFER_BYTES, reader)),
+            scanner: BinlogFileScanner::new(reader),
         })
     }
 

@@ -52,23 +52,32 @@ impl ServerLoss {
     /// The connection to it cannot be used afterwards.
     pub(super) async fn examine(proxy: &Proxy, node: NodeId, connection: &mut BoxIo) -> Self {
         let lost_at = Instant::now();
+        let mut is_closed = || connection.read_u8().now_or_never().is_some();
+        let (was_closed, contacts) = (is_closed(), &proxy.parts.peer_contacts);
         let reported = async {
-            match proxy.parts.accounts.server_survived(node).await {
-                true => Some(LossKind::Survived),
-                false => last_exit(proxy, node, lost_at).await.map(LossKind::Process),
+            if proxy.parts.accounts.server_survived(node).await {
+                return Some((LossKind::Survived, lost_at));
+            }
+            match last_exit(proxy, node, lost_at).await {
+                Some(exit) => Some((LossKind::Process(exit), lost_at)),
+                // The node has closed its own connections too, so no further report will come.
+                None if was_closed && contacts.is_down(node) => {
+                    Some((LossKind::Node, contacts.last_contact(node).status_report?))
+                }
+                None => None,
             }
         };
         let silent = async {
             let silence = timeout(SILENCE + LATE_REPORT, wait_for_silence(proxy, node));
             silence.await.ok()?;
-            proxy.parts.peer_contacts.last_contact(node).status_report
+            contacts.last_contact(node).status_report
         };
         let (kind, heard_at) = tokio::select! {
             biased;
-            Some(kind) = reported => (kind, lost_at),
-            Some(heard_at) = silent => match connection.read_u8().now_or_never() {
-                None => (LossKind::Machine, heard_at),
-                Some(_) => (LossKind::Node, heard_at),
+            Some(loss) = reported => loss,
+            Some(heard_at) = silent => match was_closed || is_closed() {
+                false => (LossKind::Machine, heard_at),
+                true => (LossKind::Node, heard_at),
             },
             else => (LossKind::Unknown, lost_at),
         };
@@ -169,6 +178,23 @@ mod tests {
                 "{loss:?}"
             );
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn node_that_refuses_connections_is_not_awaited() {
+        let cluster = TestCluster::start(2, ProxySettings::default()).await;
+        let mut parts = proxy_parts(&cluster.net, &cluster.node(1).role, NodeId(1));
+        let started = Instant::now();
+        parts.peer_contacts = std::sync::Arc::new(FakePeerContacts {
+            lost_at: Some(started).into(),
+            is_down: true.into(),
+        });
+        let (proxy, mut connection) = (Proxy::new(parts).0, BoxIo::new(tokio::io::duplex(1).0));
+        let loss = ServerLoss::examine(&proxy, NodeId(2), &mut connection).await;
+        assert!(
+            matches!(loss.kind, LossKind::Node) && started.elapsed() < LATE_REPORT,
+            "{loss:?}"
+        );
     }
 
     #[tokio::test(start_paused = true)]

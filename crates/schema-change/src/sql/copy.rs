@@ -137,10 +137,8 @@ impl ShadowTableCopy {
         started_s: u64,
         expected: ExpectedDefinitions,
     ) -> Result<Self, AlterError> {
-        let (table, clauses) = (
-            TableName::from_alteration(alteration),
-            session_settings::parse_clauses(alteration)?,
-        );
+        let table = TableName::from_alteration(alteration);
+        let clauses = session_settings::parse_clauses(alteration)?;
         // This must come first, because a table definition shows timestamps in the session's time
         // zone.
         session_settings::apply_for_row_copy(session, alteration).await?;

@@ -242,13 +242,8 @@ impl<N: Net, H: Host> JobRunner<N, H> {
         let executed = self
             .recover_gtids(state, identity.uuid, executed, started)
             .await?;
-        let position = self
-            .context
-            .consensus()
-            .accepted_log()
-            .seek(&executed)
-            .await;
-        let next = position.map_err(log_read_error)?;
+        let log = self.context.consensus().accepted_log();
+        let next = log.seek(&executed).await.map_err(log_read_error)?;
         if executed.is_empty()
             && *self.optional_clone.lock() == OptionalClone::Unused
             && is_clone_faster(&self.context.cluster_view(), identity.version)
