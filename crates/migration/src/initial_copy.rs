@@ -183,8 +183,8 @@ impl InitialCopyOptions {
         let accounts = AccountCopyPlan::build(&mut source, &mut target, accounts, findings).await?;
         let names = accounts.new_names();
         partial.record(&mut target, &wanted, &kept, names).await?;
-        let (from, to) = (&mut source, &mut target);
-        trial::create_objects(from, to, definitions, &kept, &accounts, findings).await?;
+        let (from, to, more) = (&mut source, &mut target, &mut writers);
+        trial::create_objects(from, to, more, definitions, &kept, &accounts, findings).await?;
         check_stopwords(from, to, definitions, self.accept_stopwords, findings).await?;
         if !findings.problems.is_empty() {
             if !is_resumed {

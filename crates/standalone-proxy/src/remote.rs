@@ -84,7 +84,11 @@ impl PeerContacts for RemoteServices {
     }
 
     fn is_down(&self, node: NodeId) -> bool {
-        !self.cluster.reports.borrow().is_connected(node)
+        let reports = self.cluster.reports.borrow();
+        reports
+            .by_node
+            .get(&node)
+            .is_none_or(|report| report.is_unreachable)
     }
 }
 

@@ -17,6 +17,8 @@ pub(crate) struct NodeReport {
     pub(crate) view: ProxyView,
     pub(crate) received_at: Instant,
     pub(crate) is_connected: bool,
+    /// Whether the stream has ended, and an attempt to open another has failed.
+    pub(crate) is_unreachable: bool,
     pub(crate) programs: Arc<StoredPrograms>,
 }
 
@@ -55,6 +57,7 @@ impl NodeReports {
                 view,
                 received_at: Instant::now(),
                 is_connected: true,
+                is_unreachable: false,
                 programs,
             },
         );

@@ -27,6 +27,8 @@ use crate::link::{NodeClient, NodeLink};
 /// A node sends four updates in this time.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(2);
 const RECONNECT_DELAY: Duration = Duration::from_millis(250);
+/// The delay after a working stream has ended. The next attempt shows whether the node has exited.
+const FIRST_RECONNECT_DELAY: Duration = Duration::from_millis(20);
 /// A node accepts messages of up to 256 KiB.
 const CONNECTIONS_PER_REPORT: usize = 2000;
 /// Each line has the ID and the address of a node.
@@ -139,20 +141,26 @@ async fn watch_node(cluster: Arc<RemoteCluster>, node: NodeId, configured: Optio
             true => configured.clone().or(reported),
             false => reported.or(configured.clone()),
         };
+        let mut was_connected = false;
         if let Some(address) = address {
             let Err(error) = receive(&cluster, node, &address).await;
             cluster.update(|reports| {
-                let was_connected = reports
-                    .by_node
-                    .get_mut(&node)
-                    .is_some_and(|report| std::mem::take(&mut report.is_connected));
+                if let Some(report) = reports.by_node.get_mut(&node) {
+                    was_connected = std::mem::take(&mut report.is_connected);
+                    report.is_unreachable = !was_connected;
+                }
                 prefers_configured ^= !was_connected;
                 if reports.problems.insert(node, error.to_string()).is_none() {
                     tracing::warn!(%node, %address, %error, "the proxy has no connection to a node");
                 }
             });
         }
-        sleep(RECONNECT_DELAY).await;
+        sleep(if was_connected {
+            FIRST_RECONNECT_DELAY
+        } else {
+            RECONNECT_DELAY
+        })
+        .await;
     }
 }
 

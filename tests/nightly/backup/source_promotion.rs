@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use quorate_tests::{Cluster, ClusterOptions, RowWriter, eventually, messages};
+use quorate_tests::{Cluster, ClusterOptions, RowWriter, eventually, messages, run_quorate};
 use quorate_types::NodeId;
 use tokio::sync::mpsc;
 
@@ -61,10 +61,7 @@ async fn backup_restarts_on_another_replica() {
     let status = tokio::task::spawn_blocking(move || backup.wait()).await;
     let status = status.expect("join the task").expect("wait for the backup");
     assert!(status.success(), "{status}");
-    let list = cluster
-        .run_command(primary, &["backup", "list", &store])
-        .await;
-    let list = list.expect("list the backups");
+    let list = run_quorate(BINARY, &["backup", "list", &store]);
     assert!(list.contains("backup-"), "{list}");
     cluster.stop();
 }

@@ -12,7 +12,7 @@ use quorate_storage::free_bytes;
 
 use crate::store::backup_file::BackupFileWriter;
 use crate::store::manifest::{BackupManifest, DATA_DIR, MANIFEST_FILE};
-use crate::store::{PARTIAL_SUFFIX, backup_name, cluster_dir, partial_backups};
+use crate::store::{BackupStore, PARTIAL_SUFFIX, backup_name, cluster_dir, partial_backups};
 
 /// Lock file in a cluster's backup directory, held while a backup is written or the directory is
 /// pruned.
@@ -67,6 +67,27 @@ impl BackupDestination {
         })
     }
 
+    /// Estimates the space that a backup of `bytes` bytes of data needs. A compressed one is expected to be a tenth
+    /// larger than the previous backup, plus all the data that was added since.
+    pub(super) fn expected_bytes(&self, bytes: u64) -> u64 {
+        let Self::Directory {
+            dir,
+            compresses: true,
+            ..
+        } = self
+        else {
+            return bytes;
+        };
+        let previous = BackupStore::open(dir)
+            .ok()
+            .and_then(|mut store| store.backups.pop());
+        previous.map_or(bytes, |previous| {
+            let stored = previous.manifest.stored_bytes();
+            let added = bytes.saturating_sub(previous.manifest.total_bytes());
+            bytes.min(stored + stored / 10 + added)
+        })
+    }
+
     /// Opens a sink for a backup of `bytes` bytes. `manifest` is the manifest, still without its file
     /// list.
     pub(super) fn into_sink(
@@ -74,6 +95,7 @@ impl BackupDestination {
         manifest: &BackupManifest,
         bytes: u64,
     ) -> anyhow::Result<Box<dyn BackupSink>> {
+        let bytes = self.expected_bytes(bytes);
         Ok(match self {
             Self::Stdout => Box::new(TarSink::new(io::stdout(), manifest)?),
             Self::Directory {
@@ -111,7 +133,7 @@ impl DirectorySink {
             .with_context(|| format!("failed to determine the free space in {}", dir.display()))?;
         ensure!(
             free > bytes,
-            "not enough disk space: the backup needs {} MiB, but {} has only {} MiB free",
+            "not enough disk space: the backup needs about {} MiB, but {} has only {} MiB free",
             bytes >> 20,
             dir.display(),
             free >> 20

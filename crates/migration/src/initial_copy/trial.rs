@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use futures_util::future::try_join_all;
 use quorate_sql::SqlToken;
 
 use crate::initial_copy::accounts::AccountCopyPlan;
@@ -22,23 +23,14 @@ const MISSING_OBJECT: [u16; 4] = [1049, 1146, 1305, 1356];
 pub(crate) async fn create_objects(
     source: &mut CopyConnection,
     target: &mut CopyConnection,
+    writers: &mut [CopyConnection],
     definitions: &SchemaObjectDefinitions,
     kept: &BTreeSet<SchemaObjectName>,
     accounts: &AccountCopyPlan,
     findings: &mut PreflightFindings,
 ) -> Result<(), InitialCopyError> {
-    let (mut rejected, is_refused) = (Vec::new(), !findings.problems.is_empty());
-    for definition in definitions.of_kinds(SchemaObjectKind::is_schema_or_table) {
-        if !kept.contains(&definition.name) {
-            if let Err(error) = objects::create_table(target, definition, is_refused).await {
-                rejected.push((definition, error.unless_fatal()?));
-            }
-        } else if let Some(rest) = definition.statement.strip_prefix(b"CREATE DATABASE ") {
-            // The earlier run may have stopped while a stored program needed another collation.
-            let sql = [b"ALTER DATABASE ".as_slice(), rest].concat();
-            target.run("restore a schema's collation", sql).await?;
-        }
-    }
+    let is_refused = !findings.problems.is_empty();
+    let mut rejected = create_tables(target, writers, definitions, kept, is_refused).await?;
     accounts.create_new(target, &mut findings.problems).await?;
     for definition in definitions.of_kinds(SchemaObjectKind::is_routine) {
         if let Err(error) = stored_programs::create(target, definition).await {
@@ -68,6 +60,59 @@ pub(crate) async fn create_objects(
         target.run("drop a trigger or event again", sql).await?;
     }
     Ok(())
+}
+
+/// Creates the schemas, and then the tables. Those that depend on no other object are shared among the `writers`.
+async fn create_tables<'d>(
+    target: &mut CopyConnection,
+    writers: &mut [CopyConnection],
+    definitions: &'d SchemaObjectDefinitions,
+    kept: &BTreeSet<SchemaObjectName>,
+    is_refused: bool,
+) -> Result<Vec<RejectedObject<'d>>, InitialCopyError> {
+    let (mut schemas, mut independent, mut dependent) = (Vec::new(), Vec::new(), Vec::new());
+    for definition in definitions.of_kinds(SchemaObjectKind::is_schema_or_table) {
+        let text = String::from_utf8_lossy(&definition.statement);
+        if kept.contains(&definition.name) {
+            if let Some(rest) = definition.statement.strip_prefix(b"CREATE DATABASE ") {
+                // The earlier run may have stopped while a stored program needed another collation.
+                let sql = [b"ALTER DATABASE ".as_slice(), rest].concat();
+                target.run("restore a schema's collation", sql).await?;
+            }
+        } else if definition.name.kind == SchemaObjectKind::Schema {
+            schemas.push(definition);
+        } else if text.contains(" FOREIGN KEY ") || text.contains(" TABLESPACE ") {
+            dependent.push(definition);
+        } else {
+            independent.push(definition);
+        }
+    }
+    let mut rejected = create_each(target, &schemas, is_refused).await?;
+    let shares = independent.chunks(independent.len().div_ceil(writers.len()).max(1));
+    let creating = writers.iter_mut().zip(shares);
+    let creating = creating.map(|(writer, share)| create_each(writer, share, is_refused));
+    rejected.extend(
+        try_join_all(creating.collect::<Vec<_>>())
+            .await?
+            .into_iter()
+            .flatten(),
+    );
+    rejected.extend(create_each(target, &dependent, is_refused).await?);
+    Ok(rejected)
+}
+
+async fn create_each<'d>(
+    target: &mut CopyConnection,
+    definitions: &[&'d SchemaObjectDefinition],
+    is_refused: bool,
+) -> Result<Vec<RejectedObject<'d>>, InitialCopyError> {
+    let mut rejected = Vec::new();
+    for &definition in definitions {
+        if let Err(error) = objects::create_table(target, definition, is_refused).await {
+            rejected.push((definition, error.unless_fatal()?));
+        }
+    }
+    Ok(rejected)
 }
 
 /// Describes the rejected objects, except for those that merely use another rejected object.

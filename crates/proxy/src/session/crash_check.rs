@@ -18,6 +18,8 @@ use crate::backend::proxy::Proxy;
 const SILENCE: Duration = Duration::from_millis(700);
 /// How long after the loss of a server a report may arrive that its node had sent before.
 const LATE_REPORT: Duration = Duration::from_millis(100);
+/// The time in which this process tries to reconnect to a node whose connections have closed.
+const RECONNECT_TIME: Duration = Duration::from_millis(200);
 /// A statement that had run for this long at its server's last sign of life may have exhausted the machine.
 const HARMLESS_RUN_TIME: Duration = Duration::from_secs(1);
 /// How long a node may take to report why its server has exited.
@@ -60,9 +62,11 @@ impl ServerLoss {
             }
             match last_exit(proxy, node, lost_at).await {
                 Some(exit) => Some((LossKind::Process(exit), lost_at)),
-                // The node has closed its own connections too, so no further report will come.
-                None if was_closed && contacts.is_down(node) => {
-                    Some((LossKind::Node, contacts.last_contact(node).status_report?))
+                None if was_closed => {
+                    // No further report will come from a node that refuses a new connection.
+                    sleep_until(lost_at + RECONNECT_TIME).await;
+                    let heard_at = contacts.last_contact(node).status_report?;
+                    contacts.is_down(node).then_some((LossKind::Node, heard_at))
                 }
                 None => None,
             }
@@ -192,7 +196,7 @@ mod tests {
         let (proxy, mut connection) = (Proxy::new(parts).0, BoxIo::new(tokio::io::duplex(1).0));
         let loss = ServerLoss::examine(&proxy, NodeId(2), &mut connection).await;
         assert!(
-            matches!(loss.kind, LossKind::Node) && started.elapsed() < LATE_REPORT,
+            matches!(loss.kind, LossKind::Node) && started.elapsed() < SILENCE / 2,
             "{loss:?}"
         );
     }

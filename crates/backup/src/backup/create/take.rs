@@ -135,7 +135,9 @@ async fn take_from_node(
     };
     if args.prune_if_full {
         let (dir, bytes) = (cluster_dir(out, cluster), header.bytes);
-        let made = run_interruptible(move |cancelled| make_room(&dir, bytes, cancelled)).await?;
+        let stored = destination.expected_bytes(bytes);
+        let made =
+            run_interruptible(move |cancelled| make_room(&dir, stored, bytes, cancelled)).await?;
         // A damaged archive must not prevent a backup that fits.
         if let Err(error) = made {
             eprintln!("warning: failed to make room for the backup: {error:#}");

@@ -14,11 +14,12 @@ use crate::replay::MYSQLD_OVERHEAD_BYTES;
 use crate::store::archive::ArchiveCatalog;
 use crate::store::{BackupStore, cluster_id_from_dir, partial_backups};
 
-/// Makes room for a backup of `bytes` bytes in a cluster's directory, whose backup lock the caller
-/// holds. Deletes nothing if the backup would not fit anyway.
+/// Makes room for a backup in a cluster's directory, whose backup lock the caller holds. Deletes
+/// nothing if the backup would not fit anyway.
 pub(in crate::backup) fn make_room(
     dir: &Path,
-    bytes: u64,
+    stored_bytes: u64,
+    restored_bytes: u64,
     cancelled: &AtomicBool,
 ) -> anyhow::Result<()> {
     remove_dirs(partial_backups(dir)?, cancelled)?;
@@ -27,8 +28,10 @@ pub(in crate::backup) fn make_room(
     // Also leave room for as much archive as since the last backup, and for a trial restore, which
     // writes that archive twice more.
     let spare = MYSQLD_OVERHEAD_BYTES + 3 * recent_archive_bytes(dir)?;
-    let wanted = bytes.saturating_mul(2).saturating_add(spare);
-    let Some(count) = count_to_keep(dir, bytes..=wanted, free, cancelled)? else {
+    let wanted = stored_bytes
+        .saturating_add(restored_bytes)
+        .saturating_add(spare);
+    let Some(count) = count_to_keep(dir, stored_bytes..=wanted, free, cancelled)? else {
         return Ok(());
     };
     check_cancelled(cancelled)?;
