@@ -15,6 +15,16 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn oldest_backups_make_room() {
+    fill_and_recover(false).await;
+}
+
+/// All these backups together are smaller than the data.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn compressed_backups_make_room() {
+    fill_and_recover(true).await;
+}
+
+async fn fill_and_recover(compresses: bool) {
     let root = tempfile::tempdir().expect("create a temp directory");
     let store = root.path().join("store");
     std::fs::create_dir(&store).expect("create the backup directory");
@@ -23,7 +33,8 @@ async fn oldest_backups_make_room() {
         nodes: 1,
         ..ClusterOptions::default()
     };
-    let cluster = Cluster::start("full-backup-disk", BINARY, options).await;
+    let name = format!("full-backup-disk-{compresses}");
+    let cluster = Cluster::start(&name, BINARY, options).await;
     let primary = cluster.wait_for_primary(TIMEOUT).await;
     let mut sql = cluster.node(primary).root().await;
     sql.run_all(&[RowWriter::CREATE_TABLE, RestorePoint::EVENT])
@@ -33,6 +44,7 @@ async fn oldest_backups_make_room() {
     let create = |flags: &[&str]| {
         let mut command = Command::new(BINARY);
         command.args(["backup", "create", &dir, "--keep", "9"]);
+        command.args((!compresses).then_some("--no-compress"));
         let status = command.args(flags).args(cluster.connection_args()).status();
         status.expect("run quorate").success()
     };
@@ -62,7 +74,10 @@ async fn oldest_backups_make_room() {
 
     let gtids = point.last.to_string().parse().expect("parse the GTID");
     wait_until_archived(&store, &gtids, TIMEOUT).await;
-    run_quorate(BINARY, &["backup", "verify", &dir]);
+    // Only the large backups free enough space for a trial restore.
+    if !compresses {
+        run_quorate(BINARY, &["backup", "verify", &dir]);
+    }
     archiver.stop();
     cluster.stop();
     // The point precedes the newest backup, so it needs the archive of the time without space.
