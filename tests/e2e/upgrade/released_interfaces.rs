@@ -33,7 +33,9 @@ async fn cluster_serves_released_paths_fields_metrics_and_files() {
     let cluster = &fixture.cluster;
     let primary = cluster.wait_for_primary(TIMEOUT).await;
     let backups = cluster.dir.join("backups");
-    let args = ["backup", "create", backups.to_str().expect("a UTF-8 path")];
+    // The changelog tells scripts that read a backup's files to turn compression off.
+    let dir = backups.to_str().expect("a UTF-8 path");
+    let args = ["backup", "create", dir, "--no-compress"];
     cluster
         .run_command(primary, &args)
         .await
