@@ -160,19 +160,8 @@ impl ExpectedSchema {
 
     /// Makes `snapshot` the expected state for later checks.
     pub(crate) fn set_snapshot(&mut self, snapshot: SchemaSnapshot) {
-        // An online schema change outlives its session, so a lost one may take effect after this snapshot.
-        let before = self.snapshot.as_ref();
-        self.sent_since_snapshot.retain(|sent| {
-            let has_changed = |(key, old): (&String, &String)| {
-                sent.may_have_changed(key) && snapshot.get(key) != Some(old)
-            };
-            sent.outcome == StatementOutcome::Unknown
-                && ["ALTER TABLE", " INDEX "]
-                    .iter()
-                    .any(|words| sent.text.contains(words))
-                && !before.is_some_and(|before| before.iter().any(has_changed))
-        });
         self.snapshot = Some(snapshot);
+        self.sent_since_snapshot.clear();
         self.postconditions.clear();
     }
 }

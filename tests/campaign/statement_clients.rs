@@ -349,15 +349,17 @@ impl StatementClient {
         }
     }
 
-    /// Waits until the primary is no longer executing a statement of the lost session `identity`,
-    /// because until then the statement may still take effect. Returns `false` on timeout. Checking
-    /// the current primary is enough: a new primary serves only after the statement's outcome is
-    /// decided.
+    /// Waits until the lost session `identity` has left the primary and no online schema change is
+    /// running, because until then the statement may still take effect. Returns `false` on timeout.
+    /// Checking the current primary is enough: a new primary serves only after the statement's
+    /// outcome is decided.
     async fn wait_for_lost_statement(&mut self, identity: u64) -> bool {
+        // A session whose change is queued is idle between two polls.
         let query = format!(
-            "SELECT COUNT(*) FROM performance_schema.user_variables_by_thread \
-             JOIN performance_schema.threads USING (thread_id) \
-             WHERE variable_name = 'member' AND variable_value = '{identity}' AND processlist_command = 'Query'"
+            "SELECT (SELECT COUNT(*) FROM performance_schema.user_variables_by_thread \
+             WHERE variable_name = 'member' AND variable_value = '{identity}') \
+             + (SELECT COUNT(*) FROM information_schema.TABLES \
+             WHERE TABLE_SCHEMA = 'quorate_alter' AND TABLE_NAME <> 'quorate_note')"
         );
         let deadline = Instant::now() + 2 * STATEMENT_TIMEOUT;
         while Instant::now() < deadline {
