@@ -35,6 +35,7 @@ const STATEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// changed, because a full snapshot takes longer than most statements.
 const FULL_SNAPSHOT_ONE_IN: u64 = 5;
 const NO_DATABASE_SELECTED: u16 = 1046;
+const NO_SUCH_TABLE: [u16; 2] = [1049, 1146];
 
 /// The tracked state of the schemas and accounts that share one name prefix.
 #[derive(Default)]
@@ -179,6 +180,23 @@ impl StatementClients {
             task.await.expect("a statement client panicked");
         }
     }
+}
+
+/// Returns whether the server has the session `identity`, or an unfinished online schema change.
+async fn may_be_running(sql: &mut SqlClient, identity: u64) -> Result<bool, SqlError> {
+    // A session whose change is queued is idle between two polls. The worker holds the lock while it replaces its tables.
+    let is_busy = format!(
+        "SELECT IS_USED_LOCK('quorate_alter') IS NOT NULL OR EXISTS (SELECT 1 FROM performance_schema.user_variables_by_thread \
+         WHERE variable_name = 'member' AND variable_value = '{identity}')"
+    );
+    let was_busy = sql.value(&is_busy).await? == "1";
+    let unfinished =
+        "SELECT COUNT(*) FROM quorate_alter.quorate_note WHERE note->>'$.ended' = 'null'";
+    let is_unfinished = match sql.value(unfinished).await {
+        Err(SqlError::Server { code, .. }) if NO_SUCH_TABLE.contains(&code) => false,
+        count => count? != "0",
+    };
+    Ok(was_busy || is_unfinished || sql.value(&is_busy).await? == "1")
 }
 
 struct TaggedConnection {
@@ -354,19 +372,14 @@ impl StatementClient {
     /// Checking the current primary is enough: a new primary serves only after the statement's
     /// outcome is decided.
     async fn wait_for_lost_statement(&mut self, identity: u64) -> bool {
-        // A session whose change is queued is idle between two polls.
-        let query = format!(
-            "SELECT (SELECT COUNT(*) FROM performance_schema.user_variables_by_thread \
-             WHERE variable_name = 'member' AND variable_value = '{identity}') \
-             + (SELECT COUNT(*) FROM information_schema.TABLES \
-             WHERE TABLE_SCHEMA = 'quorate_alter' AND TABLE_NAME <> 'quorate_note')"
-        );
         let deadline = Instant::now() + 2 * STATEMENT_TIMEOUT;
         while Instant::now() < deadline {
             if let Ok(mut session) = self.try_connect().await {
-                let running =
-                    tokio::time::timeout(STATEMENT_TIMEOUT, session.sql.value(&query)).await;
-                if matches!(running.as_ref(), Ok(Ok(count)) if count == "0") {
+                let running = may_be_running(&mut session.sql, identity);
+                if matches!(
+                    tokio::time::timeout(STATEMENT_TIMEOUT, running).await,
+                    Ok(Ok(false))
+                ) {
                     return true;
                 }
             }

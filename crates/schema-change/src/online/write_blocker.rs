@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use quorate_mysql_wire::ServerError;
 use quorate_mysqld::AdminSession;
+use tokio::sync::watch;
 
+use super::POLL_INTERVAL;
 use super::state::SchemaChangeError;
 use crate::sql::{OnlineAlterRejectionReason, ShadowTableCopy};
 
@@ -16,16 +18,34 @@ pub(super) const BLOCKED_LOCK_WAIT: Duration = Duration::from_secs(10);
 const HANDOVER_DELAY: Duration = Duration::from_millis(100);
 const RESTARTS_MAX: u32 = 3;
 
+/// Waits until the copy is waiting for the `session` that holds the lock, or that session has failed.
+///
+/// The lock keeps the table open. After a `FLUSH TABLES` by anyone, no session can open the table again until it is closed,
+/// and MySQL sees no deadlock in that.
+async fn wait_for_flush(session: &mut AdminSession, copy_session_id: u64) {
+    let sql = format!(
+        "SELECT 1 FROM information_schema.PROCESSLIST WHERE ID = {copy_session_id} AND STATE = 'Waiting for table flush'"
+    );
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let waiting = session.run("check whether the copy waits", &sql).await;
+        if !waiting.is_ok_and(|result| result.rows.is_empty()) {
+            return;
+        }
+    }
+}
+
 #[derive(Default)]
 pub(super) struct WriteBlocker {
-    /// The session that holds the lock.
-    session: Option<AdminSession>,
+    /// The task that holds the lock has the sender, and ends when this is dropped.
+    holder: Option<watch::Receiver<()>>,
     restarts: u32,
 }
 
 impl WriteBlocker {
     pub(super) fn is_blocking(&self) -> bool {
-        self.session.is_some()
+        let holder = self.holder.as_ref();
+        holder.is_some_and(|holder| holder.has_changed().is_ok())
     }
 
     /// Tries to lock the table with `session`. The cutover locks a parent first, and a cascade can get through meanwhile,
@@ -34,19 +54,30 @@ impl WriteBlocker {
         &mut self,
         mut session: AdminSession,
         copy: &ShadowTableCopy,
+        copy_session_id: u64,
     ) -> Result<(), SchemaChangeError> {
         match copy
             .block_writes(&mut session, BLOCKED_LOCK_WAIT.as_secs(), self.restarts > 0)
             .await
         {
             Err(error) if error.has_code(&[ServerError::LOCK_WAIT_TIMEOUT]) => {}
-            result => self.session = result.map(|()| Some(session))?,
+            result => {
+                result?;
+                let (sender, holder) = watch::channel(());
+                self.holder = Some(holder);
+                tokio::spawn(async move {
+                    tokio::select! {
+                        () = sender.closed() => {}
+                        () = wait_for_flush(&mut session, copy_session_id) => {}
+                    }
+                });
+            }
         }
         Ok(())
     }
 
     pub(super) fn release(&mut self) {
-        self.session = None;
+        self.holder = None;
     }
 
     /// Releases the lock once the request for the exclusive one, which the caller sends meanwhile, is waiting.

@@ -192,3 +192,37 @@ async fn copy_keeps_concurrent_writes_and_survives_a_failover() {
     }
     cluster.stop();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn flush_tables_does_not_block_the_copy_forever() {
+    let (cluster, _certs) = start_with_policy("numbering-flush", 1, "online_or_plain").await;
+    let primary = cluster.wait_for_primary(TIMEOUT).await;
+    let (mut sql, mut root) = (
+        cluster.connect(primary).await,
+        cluster.node(primary).root().await,
+    );
+    root.run_all(&["SET lock_wait_timeout = 1"]).await;
+    let flushes = async {
+        loop {
+            // This times out while the table is in use.
+            let _ = root.run("FLUSH LOCAL TABLES").await;
+        }
+    };
+    let changes = async {
+        for table in 0..5 {
+            sql.run_all(&[&format!("CREATE TABLE t{table} SELECT 7 n")])
+                .await;
+            let alter = format!("ALTER TABLE t{table} {ADD_ID}");
+            sql.run_within(&alter, TIMEOUT).await.expect(&alter);
+            assert_eq!(
+                rows(&mut sql, &format!("TABLE t{table}")).await,
+                [["7", "1"]]
+            );
+        }
+    };
+    tokio::select! {
+        () = flushes => {}
+        () = changes => {}
+    }
+    cluster.stop();
+}

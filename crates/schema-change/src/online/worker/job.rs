@@ -254,7 +254,11 @@ impl<'w> SchemaChangeJob<'w> {
             self.blocker.release();
         } else if !self.blocker.is_blocking() {
             self.blocker
-                .block(self.worker.session().await?, &self.copier.copy)
+                .block(
+                    self.worker.session().await?,
+                    &self.copier.copy,
+                    self.copier.session.id(),
+                )
                 .await?;
         }
         Ok(is_paused || self.blocker.is_blocking())
