@@ -291,6 +291,9 @@ impl AdminSession {
     ) -> Result<String, AdminSessionError> {
         let action = "compute the checksum of a table";
         if columns.is_empty() {
+            // Callers recognize a missing table by the server's error.
+            self.run(action, &format!("TABLE {} LIMIT 0", table.quoted()))
+                .await?;
             return Err(AdminSessionError::UnexpectedResponse { action });
         }
         let sql = checksum_sql(table, columns) + filter;

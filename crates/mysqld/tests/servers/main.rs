@@ -4,6 +4,7 @@
 mod fixture;
 
 mod account_hosts;
+mod checksums;
 mod foreign_keys;
 mod real_accounts;
 mod real_admin_sessions;
