@@ -9,28 +9,37 @@ use crate::sql::SqlToken;
 /// current time.
 const PURE_FUNCTIONS: &str = "\
     abs acos adddate addtime aes_decrypt aes_encrypt any_value ascii asin atan atan2 avg bin bin_to_uuid \
-    bit_and bit_count bit_length bit_or bit_xor cast ceil ceiling char char_length character_length coalesce \
-    collation concat concat_ws conv convert convert_tz cos cot count crc32 cume_dist curdate current_date \
-    current_time current_timestamp current_user curtime database date date_add date_format date_sub datediff \
-    day dayname dayofmonth dayofweek dayofyear degrees dense_rank elt exp extract field find_in_set first_value \
-    floor format from_base64 from_days from_unixtime greatest group_concat grouping hex hour if ifnull \
-    inet6_aton inet6_ntoa inet_aton inet_ntoa insert instr is_ipv4 is_ipv6 is_uuid isnull json_array \
-    json_array_append json_array_insert json_arrayagg json_contains json_contains_path json_depth json_extract \
-    json_insert json_keys json_length json_merge_patch json_merge_preserve json_object json_objectagg \
-    json_overlaps json_pretty json_quote json_remove json_replace json_search json_set json_table json_type \
-    json_unquote json_valid json_value lag last_day last_value lcase lead least left length linestring ln \
-    localtime localtimestamp locate log log10 log2 lower lpad ltrim make_set makedate maketime max mbrcontains \
-    mbrintersects mbrwithin md5 microsecond mid min minute mod month monthname now nth_value ntile nullif oct \
-    octet_length ord percent_rank period_add period_diff pi point polygon position pow power quarter quote \
-    radians rand rank regexp_instr regexp_like regexp_replace regexp_substr repeat replace reverse right round \
-    row_number rpad rtrim schema sec_to_time second sha sha1 sha2 sign sin soundex space sqrt st_area \
-    st_asbinary st_asgeojson st_astext st_aswkt st_buffer st_centroid st_contains st_distance \
-    st_distance_sphere st_geomfromgeojson st_geomfromtext st_geomfromwkb st_intersection st_intersects \
-    st_latitude st_length st_longitude st_makeenvelope st_pointfromtext st_polygonfromtext st_srid st_within \
-    st_x st_y std stddev stddev_pop stddev_samp str_to_date strcmp subdate substr substring substring_index \
-    subtime sum sysdate tan time time_format time_to_sec timediff timestamp timestampadd timestampdiff \
-    to_base64 to_days to_seconds trim truncate ucase unhex unix_timestamp upper user utc_date utc_time \
-    utc_timestamp uuid_to_bin var_pop var_samp variance week weekday weekofyear weight_string year yearweek";
+    bit_and bit_count bit_length bit_or bit_xor cast ceil ceiling char char_length character_length charset \
+    coalesce coercibility collation compress concat concat_ws conv convert convert_tz cos cot count crc32 \
+    cume_dist curdate current_date current_time current_timestamp current_user curtime database date date_add \
+    date_format date_sub datediff day dayname dayofmonth dayofweek dayofyear degrees dense_rank elt exp \
+    export_set extract extractvalue field find_in_set first_value floor format format_bytes format_pico_time \
+    from_base64 from_days from_unixtime from_vector geomcollection geometrycollection get_format greatest \
+    group_concat grouping hex hour if ifnull inet6_aton inet6_ntoa inet_aton inet_ntoa insert instr is_ipv4 \
+    is_ipv4_compat is_ipv4_mapped is_ipv6 is_uuid isnull json_array json_array_append json_array_insert \
+    json_arrayagg json_contains json_contains_path json_depth json_extract json_insert json_keys json_length \
+    json_merge json_merge_patch json_merge_preserve json_object json_objectagg json_overlaps json_pretty \
+    json_quote json_remove json_replace json_schema_valid json_schema_validation_report json_search json_set \
+    json_storage_size json_table json_type json_unquote json_valid json_value lag last_day last_value lcase \
+    lead least left length linestring ln localtime localtimestamp locate log log10 log2 lower lpad ltrim \
+    make_set makedate maketime max mbrcontains mbrcoveredby mbrcovers mbrdisjoint mbrequals mbrintersects \
+    mbroverlaps mbrtouches mbrwithin md5 microsecond mid min minute mod month monthname multilinestring \
+    multipoint multipolygon name_const now nth_value ntile nullif oct octet_length ord percent_rank period_add \
+    period_diff pi point polygon position pow power quarter quote radians rand random_bytes rank regexp_instr \
+    regexp_like regexp_replace regexp_substr repeat replace reverse right round row_number rpad rtrim schema \
+    sec_to_time second sha sha1 sha2 sign sin soundex space sqrt st_area st_asbinary st_asgeojson st_astext \
+    st_aswkb st_aswkt st_buffer st_centroid st_contains st_convexhull st_crosses st_difference st_dimension \
+    st_disjoint st_distance st_distance_sphere st_endpoint st_envelope st_equals st_geohash \
+    st_geometryfromtext st_geometryfromwkb st_geometrytype st_geomfromgeojson st_geomfromtext st_geomfromwkb \
+    st_intersection st_intersects st_isempty st_isvalid st_latitude st_length st_linefromtext \
+    st_linestringfromtext st_longitude st_makeenvelope st_numpoints st_overlaps st_pointfromgeohash \
+    st_pointfromtext st_pointfromwkb st_pointn st_polyfromtext st_polygonfromtext st_simplify st_srid \
+    st_startpoint st_swapxy st_touches st_transform st_union st_within st_x st_y std stddev stddev_pop \
+    stddev_samp str_to_date strcmp string_to_vector subdate substr substring substring_index subtime sum \
+    sysdate tan time time_format time_to_sec timediff timestamp timestampadd timestampdiff to_base64 to_days \
+    to_seconds to_vector trim truncate ucase uncompress uncompressed_length unhex unix_timestamp updatexml \
+    upper user utc_date utc_time utc_timestamp uuid_to_bin var_pop var_samp variance vector_dim \
+    vector_to_string week weekday weekofyear weight_string year yearweek";
 
 /// Names that refer to a built-in function only if `(` follows immediately. Otherwise they refer to
 /// a stored function, unless `sql_mode` includes `IGNORE_SPACE`.

@@ -92,7 +92,7 @@ fn route_show<'t>(mut tokens: impl Iterator<Item = SqlToken<'t>>) -> Option<Rout
 
 /// Returns whether a `(` after these two tokens is certainly not the call of a function with side
 /// effects.
-fn is_safe_parenthesis(before: [SqlToken<'_>; 2]) -> bool {
+pub(super) fn is_safe_parenthesis(before: [SqlToken<'_>; 2]) -> bool {
     match before {
         // The name of a common table expression, followed by its column list.
         [with, SqlToken::Word(_) | SqlToken::Quoted(_)] if with.is_any(&["with", "recursive"]) => {

@@ -10,6 +10,7 @@ use crate::sql::names::{
     SqlObjectNameSet, defined_names, is_unambiguous, mentions_any, unquoted_name,
 };
 use crate::sql::setting_readers::SettingReaders;
+use crate::sql::split::is_safe_parenthesis;
 use crate::sql::{SqlDialect, SqlToken, SqlTokenizer};
 use quorate_sql::{DdlTarget, StatementKind, split_statements};
 use quorate_wire::v1::ProxyPrograms;
@@ -96,10 +97,18 @@ impl StoredPrograms {
         self.setting_readers.add_pending_program(text);
         // The new program may take the name of any known procedure.
         self.tracked_procedures.clear();
-        for name in defined_names(text) {
-            self.untracked.add(name);
-            self.insert_id_readers.add(name);
-            self.connection_id_readers.add(name);
+        let (names, is_plain_view) = (defined_names(text), is_view_without_calls(text));
+        for set in [
+            &mut self.untracked,
+            &mut self.insert_id_readers,
+            &mut self.connection_id_readers,
+        ] {
+            // Such a view has only the effects of the views that it reads.
+            if !is_plain_view || mentions_any(text, SqlDialect::DEFAULT, set) {
+                names.iter().for_each(|name| set.add(name));
+            }
+        }
+        for name in names {
             self.implicitly_run.iter_mut().for_each(|all| all.add(name));
         }
     }
@@ -171,6 +180,23 @@ fn may_run_any(text: &[u8], dialect: SqlDialect, names: &SqlObjectNameSet) -> bo
         ) && split_statements(text, dialect).len() == 1
     };
     mentions_any(text, dialect, names) && !only_changes_a_table()
+}
+
+/// Returns whether a statement defines a view that calls only pure built-in functions, in every SQL dialect.
+fn is_view_without_calls(text: &[u8]) -> bool {
+    let is_kind = |token: &SqlToken<'_>| {
+        token.is_any(&["event", "function", "procedure", "table", "trigger", "view"])
+    };
+    let tokens = SqlTokenizer::with_dialect(text, SqlDialect::DEFAULT);
+    let tokens = Vec::from_iter(tokens.skip_while(|token| !is_kind(token)));
+    let is_harmless = |window: &[SqlToken<'_>]| match *window {
+        [first, second, SqlToken::Symbol(b'(')] => is_safe_parenthesis([first, second]),
+        _ => !window.contains(&SqlToken::ConditionalComment),
+    };
+    text.is_ascii()
+        && !text.contains(&b'\\')
+        && tokens.first().is_some_and(|kind| kind.is_word("view"))
+        && tokens.windows(3).all(is_harmless)
 }
 
 impl From<&StoredPrograms> for ProxyPrograms {
@@ -269,6 +295,28 @@ mod tests {
         assert!(catalog.may_run_untracked(b"SELECT take(5)", SqlDialect::DEFAULT));
         assert!(catalog.may_run_untracked(b"INSERT INTO queue VALUES (1)", SqlDialect::DEFAULT));
         assert!(!catalog.may_run_untracked(b"SELECT a, n FROM app.t", SqlDialect::DEFAULT));
+    }
+
+    #[test]
+    fn pending_view_is_untracked_only_if_its_query_may_be() {
+        for (query, expected) in [
+            (
+                "SELECT COUNT(*), CONCAT(a, b) FROM t WHERE a IN (1, 2)",
+                false,
+            ),
+            ("SELECT GET_LOCK('a', 0)", true),
+            ("SELECT app.concat(1)", true),
+            ("SELECT * FROM locking", true),
+            ("SELECT 'a\\', GET_LOCK(1, 0), '\\'", true),
+        ] {
+            let mut catalog = programs(&["locking"], &[]);
+            let text = format!(
+                "CREATE ALGORITHM=UNDEFINED DEFINER=`a`@`%` SQL SECURITY DEFINER VIEW `v` AS {query}"
+            );
+            catalog.add_pending_ddl(text.as_bytes());
+            let is_untracked = catalog.may_run_untracked(b"SELECT * FROM v", SqlDialect::DEFAULT);
+            assert_eq!(is_untracked, expected, "{query}");
+        }
     }
 
     #[test]

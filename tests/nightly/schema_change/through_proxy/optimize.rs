@@ -19,7 +19,11 @@ async fn results(port: u16, user: &str, sql: &str) -> [Result<Vec<Row>, String>;
         .user(Some(user))
         .db_name(Some("app"));
     let mut session = Conn::new(options).await.expect("failed to log in");
-    let results = [session.query(sql).await, session.exec(sql, ()).await];
+    let mut results = [session.query(sql).await, session.exec(sql, ()).await];
+    for rows in results.iter_mut().flatten() {
+        // MySQL repeats the messages of a failed table for the next one.
+        rows.retain(|row: &Row| row.0 == "app.dated" || !row.3.contains("'posted'"));
+    }
     let next: Option<u8> = session.query_first("SELECT 7").await.expect(sql);
     assert_eq!(next, Some(7));
     // The denial names the client's address, which differs through a port.
@@ -47,12 +51,14 @@ async fn optimize_runs_online_with_the_result_of_mysql() {
         cluster.node(primary).root().await,
         cluster.node(primary).ports,
     );
-    for table in ["app.t", "app.keyless"] {
+    for table in ["app.t", "app.keyless", "app.dated"] {
         create_large_table(&mut root, table).await;
     }
     root.run_all(&[
         "ALTER TABLE app.keyless DROP PRIMARY KEY",
         "CREATE TABLE app.small (id INT PRIMARY KEY)",
+        "SET sql_mode = ''",
+        "ALTER TABLE app.dated ADD posted DATETIME NOT NULL DEFAULT '0000-00-00 00:00:00'",
         "CREATE USER writer, designer, operator",
         "GRANT SELECT, INSERT, RELOAD ON *.* TO operator",
         "GRANT SELECT, INSERT ON app.* TO writer",
@@ -65,6 +71,7 @@ async fn optimize_runs_online_with_the_result_of_mysql() {
         ("writer", "OPTIMIZE TABLE t, app.t"),
         ("writer", "OPTIMIZE TABLE t"),
         ("writer", "OPTIMIZE TABLES small, missing, app.`t`, keyless"),
+        ("writer", "OPTIMIZE TABLE dated, t"),
         ("writer", "DO 1; OPTIMIZE TABLE t; DO 2"),
     ];
     let mut through_port = Vec::new();

@@ -3,6 +3,8 @@
 //! `ANALYZE TABLE` needs the same privileges and has the same columns, so the server checks the former and supplies the
 //! latter. A table that is not rebuilt online gets the plain statement, under every policy.
 
+use quorate_mysql_wire::{ServerError, put_lenenc};
+
 use super::authorization::AlterAuthorization;
 use super::change::{PendingSchemaChange, interruption_error};
 use super::checks::{is_table_shared, optimize_rebuilds, resolve_alteration};
@@ -22,6 +24,10 @@ const NOT_ONLINE: u16 = 1846;
 const OPERATION: &[u8] = b"\x08optimize";
 const NOTE: &[u8] =
     b"\x04note\x41Table does not support optimize, doing recreate + analyze instead";
+const ERROR: &[u8] = b"\x05error";
+const FAILED: &[u8] = b"\x06status\x10Operation failed";
+/// The marker, the code and the SQL state before the message of an error packet.
+const ERROR_HEADER_BYTES: usize = 9;
 /// A row of the binary protocol has this header and bitmap of `NULL`s before its four strings.
 const BINARY_ROW_START: [u8; 2] = [0, 0];
 
@@ -62,8 +68,9 @@ impl MaintenanceResult {
         error_code(&self.last).is_some()
     }
 
-    /// Turns the result of `ANALYZE TABLE` for one table into that of `OPTIMIZE TABLE`.
-    fn into_optimized(mut self) -> Self {
+    /// Turns the result of `ANALYZE TABLE` for one table into that of `OPTIMIZE TABLE`, whose rebuild has succeeded unless
+    /// there is the error packet `failure`.
+    fn into_optimized(mut self, failure: Option<&[u8]>) -> Self {
         let mut rows = Vec::new();
         for row in &self.rows {
             let Some((_, rest)) = lenenc_bytes(row) else {
@@ -75,6 +82,14 @@ impl MaintenanceResult {
             let table = &row[..row.len() - rest.len()];
             if rows.is_empty() {
                 rows.push([table, OPERATION, NOTE].concat());
+            }
+            if let Some(failure) = failure {
+                let mut error = [table, OPERATION, ERROR].concat();
+                let text = failure.get(ERROR_HEADER_BYTES..).unwrap_or_default();
+                put_lenenc(&mut error, text.len() as u64);
+                error.extend(text);
+                rows.extend([error, [table, OPERATION, FAILED].concat()]);
+                break;
             }
             rows.push([table, OPERATION, message].concat());
         }
@@ -110,25 +125,28 @@ impl SchemaChanges<'_> {
                 Some(change) => self.finish_change(relay, change, None).await?,
                 None => self.rebuild_online(relay, table).await?,
             };
-            let is_rebuilt = match outcome {
+            // Like MySQL, report a failed rebuild in the table's rows, and continue with the next table.
+            let (is_plain, failure) = match outcome {
                 AlterOutcome::Response(response) => match error_code(&response) {
-                    None => true,
-                    Some(NOT_ONLINE) => false,
-                    Some(_) => return Ok(AlterOutcome::Response(response)),
+                    None => (false, None),
+                    Some(NOT_ONLINE) => (true, None),
+                    Some(ServerError::INTERRUPTED) => return Ok(AlterOutcome::Response(response)),
+                    Some(_) => (false, Some(response)),
                 },
-                _ => false,
+                _ => (true, None),
             };
             // The server reports the interruption of an earlier table only in a row.
             if relay.tracker.identity.command.cancellation().is_some() {
                 return Ok(AlterOutcome::Response(interruption_error().to_payload()));
             }
-            let verb = if is_rebuilt { "ANALYZE" } else { "OPTIMIZE" };
+            let verb = if is_plain { "OPTIMIZE" } else { "ANALYZE" };
             let sql = format!("{verb} TABLE {}", table.sql);
             let result = MaintenanceResult::of_statement(relay, &sql).await?;
             if result.has_failed() {
                 return Ok(AlterOutcome::Response(result.last));
             }
-            self.optimized.push(result.into_optimized());
+            self.optimized
+                .push(result.into_optimized(failure.as_deref()));
         }
         let is_text = relay.state().command.stored().first() == Some(&COM_QUERY);
         let row_start: &[u8] = if is_text { &[] } else { &BINARY_ROW_START };
