@@ -228,6 +228,7 @@ async fn shared_setting_overrides_the_files_until_it_is_reset() {
     for [name, value] in [
         ["sql_mode", "nonsense"],
         ["back_log", "7"],
+        ["innodb_io_capacity", "4000000"],
         ["nothing", "1"],
         ["max_connections", "5"],
         ["wait_timeout", "0"],

@@ -2,8 +2,8 @@
 
 use quorate_config::Config;
 use quorate_mysqld::{
-    AdminSession, as_variable_value, is_number_or_switch, is_replica_override, is_secret_setting,
-    is_shareable_setting, linked_settings, option_value,
+    AdminSession, as_variable_value, is_number_or_switch, is_replica_override, is_same_value,
+    is_secret_setting, is_shareable_setting, linked_settings, option_value,
 };
 use quorate_role::MysqldLifecycleState;
 use quorate_types::{NodeId, error_chain};
@@ -144,6 +144,35 @@ fn is_primary(context: &NodeContext) -> bool {
     matches!(context.phase(), MysqldLifecycleState::Primary { .. })
 }
 
+/// InnoDB adjusts some numbers with only a warning, even in strict mode, so the result is read back.
+async fn set_exactly(
+    session: &mut AdminSession,
+    name: &str,
+    value: &str,
+    previous: &str,
+) -> Result<(), Status> {
+    let changed = session.set_global_exactly(name, value).await;
+    changed.map_err(|error| invalid(error_chain(&error)))?;
+    let actual = session
+        .global_variables()
+        .await
+        .map_err(unavailable)?
+        .remove(name);
+    let numbers = value.parse::<f64>().ok().zip(previous.parse::<f64>().ok());
+    match actual.filter(|actual| numbers.is_some() && !is_same_value(value, actual)) {
+        None => Ok(()),
+        Some(actual) => {
+            session
+                .set_global(name, previous)
+                .await
+                .map_err(unavailable)?;
+            Err(invalid(format!(
+                "MySQL would adjust {name} to {actual}; choose that value, or first change the setting that limits it"
+            )))
+        }
+    }
+}
+
 /// Returns the old and the new value.
 async fn apply(
     context: &NodeContext,
@@ -178,7 +207,8 @@ async fn apply(
                 let checked = session.check_syntax(value).await;
                 checked.map_err(|error| invalid(error_chain(&error)))?;
             }
-            session.set_global_exactly(name, &as_variable_value(value, &current)).await
+            set_exactly(session, name, &as_variable_value(value, &current), &current).await?;
+            Ok(())
         }
         Action::UseFile(_) => {
             check_value(name, &option_value(extra, name).unwrap_or_default())?;
