@@ -1,5 +1,6 @@
 //! Decides which statements of a dump the cluster runs.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs::File;
@@ -18,6 +19,13 @@ use super::statements::{DumpStatement, DumpSyntax, StatementReader};
 const SOURCE_DEPTH_MAX: usize = 16;
 /// The number of user variables whose SQL mode is remembered.
 const SAVED_MODES_MAX: usize = 100;
+/// The SQL modes of 5.7 that MySQL 8.0 rejects, and that do not change the meaning of a dump.
+const REMOVED_MODES: [&str; 4] = [
+    "no_auto_create_user",
+    "no_field_options",
+    "no_key_options",
+    "no_table_options",
+];
 /// The words that can precede the name of a statement's table or schema.
 const BEFORE_NAME: [&str; 17] = [
     "data",
@@ -67,6 +75,32 @@ fn only_switches_keys(tokens: SqlTokenizer<'_>) -> bool {
     matches!(&tokens[..], [_, _, _, switch, keys] if switch.is_any(&["disable", "enable"]) && keys.is_word("keys"))
 }
 
+/// Returns the statement's text. If it sets `sql_mode`, that lacks the modes that MySQL 8.0 has removed.
+fn without_removed_modes<'d>(statement: &DumpStatement<'d>) -> Cow<'d, [u8]> {
+    let mut tokens = statement.tokens();
+    let is_set = statement.command.is_none() && tokens.next().is_some_and(|it| it.is_word("set"));
+    let is_target =
+        |it: SqlToken<'_>| it.is_word("sql_mode") || it.is_system_variable(&["sql_mode"]);
+    let mut text = Cow::Borrowed(statement.text);
+    let tokens = Vec::from_iter(tokens.take_while(|_| is_set));
+    for window in tokens.windows(3).rev() {
+        if let [
+            target,
+            SqlToken::Symbol(b'='),
+            SqlToken::Quoted([_, modes @ .., _]),
+        ] = *window
+            && is_target(target)
+        {
+            let kept = modes.split(|byte| *byte == b',');
+            let kept = kept.filter(|mode| !SqlToken::Word(mode).is_any(&REMOVED_MODES));
+            let start = modes.as_ptr().addr() - statement.text.as_ptr().addr();
+            text.to_mut()
+                .splice(start..start + modes.len(), Vec::from_iter(kept).join(&b','));
+        }
+    }
+    text
+}
+
 impl DumpFilter {
     /// Copies `dump` to `out`. A skipped statement leaves its line breaks, so that the client's errors have the right line.
     pub(super) fn copy(
@@ -96,7 +130,10 @@ impl DumpFilter {
             let is_kept = is_kept.with_context(|| {
                 format!("stopped before line {line}, after loading the earlier statements")
             })?;
-            out.write_all(if is_kept { statement.text } else { &breaks })?;
+            match is_kept {
+                true => out.write_all(&without_removed_modes(&statement))?,
+                false => out.write_all(&breaks)?,
+            }
         }
         Ok(())
     }

@@ -156,3 +156,22 @@ fn switching_keys_becomes_a_commit() {
         assert_eq!(out, expected);
     }
 }
+
+#[test]
+fn sql_modes_of_mysql_5_7_are_removed_only_from_sql_mode() {
+    let dump = |modes: &str| {
+        format!(
+            "/*!50003 SET sql_mode = '{modes}' */ ;\nSET @a = 'NO_KEY_OPTIONS', @@SESSION.SQL_MODE='{modes}';\n\
+             UPDATE t SET sql_mode = 'NO_KEY_OPTIONS';"
+        )
+    };
+    for (old, new) in [
+        ("NO_AUTO_CREATE_USER", ""),
+        (
+            "ANSI_QUOTES,NO_KEY_OPTIONS,NO_AUTO_CREATE_USER,STRICT_ALL_TABLES",
+            "ANSI_QUOTES,STRICT_ALL_TABLES",
+        ),
+    ] {
+        assert_eq!(filter(&dump(old)).unwrap().0, dump(new));
+    }
+}
