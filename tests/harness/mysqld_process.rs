@@ -74,12 +74,14 @@ impl MysqldProcess {
 
     /// Starts the stopped server, and waits until it accepts connections.
     pub async fn start(&mut self) {
-        self.child = Some(self.command.spawn().expect("failed to start mysqld"));
+        let child = self.command.spawn().expect("failed to start mysqld");
+        let (child, mut is_connected) = (self.child.insert(child), false);
         let is_ready = eventually(Duration::from_secs(60), async || {
-            SqlClient::connect_root(&self.socket).await.is_ok()
+            is_connected = SqlClient::connect_root(&self.socket).await.is_ok();
+            is_connected || !matches!(child.try_wait(), Ok(None))
         });
         assert!(
-            is_ready.await,
+            is_ready.await && is_connected,
             "mysqld does not accept connections: {}",
             self.error_log()
         );

@@ -7,6 +7,8 @@ mod distributions;
 mod existing_server;
 mod first_day;
 mod fixed_options;
+mod generated_accounts;
+mod generated_servers;
 mod guide;
 mod journey;
 mod mysql_copy;

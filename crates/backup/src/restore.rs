@@ -130,10 +130,10 @@ fn print_next_steps(out: &Path, restored: &RestoredDataSummary) {
         out.display()
     );
     if !restored.mysqld_options.is_empty() {
+        let options = restored.mysqld_options.iter();
         eprintln!(
-            "The original servers used options that full-text indexes depend on. Set them in the \
-             config files of the new nodes: mysqld.extra = {:?}",
-            restored.mysqld_options
+            "The data needs these options. Put them into the section [mysqld] of each new node's config file:\n\n  extra = {:?}\n",
+            Vec::from_iter(options.map(|option| format!("--{option}")))
         );
     }
     if !restored.unknown_events.is_empty() {

@@ -53,6 +53,11 @@ impl ApplicationPortsConfig {
     pub fn enforces_hosts(&self) -> bool {
         self.host_restrictions != HostRestrictions::Ignore
     }
+
+    #[must_use]
+    pub fn is_transparent(&self) -> bool {
+        self.host_restrictions == HostRestrictions::Transparent
+    }
 }
 
 /// How the application ports handle an `ALTER TABLE` or `CREATE INDEX` that would read all rows of

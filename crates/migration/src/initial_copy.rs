@@ -53,6 +53,7 @@ use crate::initial_copy::definitions::{
 };
 use crate::initial_copy::error::PreflightFindings;
 pub use crate::initial_copy::error::{InitialCopyError, SnapshotAttemptError};
+pub use crate::initial_copy::grants::{CLOUD_USERS, NO_SUCH_OBJECT, ParsedGrantStatement};
 pub use crate::initial_copy::partial_copy::PARTIAL_COPY_SCHEMA;
 use crate::initial_copy::partial_copy::PartialCopy;
 pub use crate::initial_copy::rows::CopyProgress;

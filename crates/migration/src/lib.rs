@@ -12,7 +12,8 @@ pub mod restore_rows;
 mod restored_indexes;
 
 pub use initial_copy::{
-    CopyProgress, InitialCopyError, InitialCopyOptions, InitialCopyReport, PARTIAL_COPY_SCHEMA,
-    SessionFactory, SnapshotAttemptError,
+    CLOUD_USERS, CopyProgress, InitialCopyError, InitialCopyOptions, InitialCopyReport,
+    NO_SUCH_OBJECT, PARTIAL_COPY_SCHEMA, ParsedGrantStatement, SessionFactory,
+    SnapshotAttemptError,
 };
 pub use restored_indexes::zone_dependent_indexes;

@@ -1,11 +1,16 @@
 //! Derives a node's mysqld options from the variables and plugins of an existing server.
 
-use std::collections::BTreeMap;
+pub(crate) mod application_changes;
+pub(crate) mod comparison;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
 use crate::install::version::Version;
 use crate::session::inspection::ServerDescription;
+use crate::settings::MysqldSettings;
+use crate::settings::option_values::{is_same_value, option_value};
 use crate::settings::options::{conflicts_with_quorate, is_reserved_option};
 use crate::settings::rules::RULES;
 use crate::settings::shared::{is_secret_setting, is_shared_setting};
@@ -17,12 +22,13 @@ const ALWAYS_KEPT: [&str; 4] = [
     "lower_case_table_names",
     "sql_mode",
 ];
-/// The variables that are kept unless they have these defaults. MySQL does not report the origin of the first three, and
+/// The variables that are kept unless they have these defaults. MySQL does not report the origin of the first four, and
 /// counts the others as configured because the inspecting session sets them.
-const KEPT_UNLESS: [(&str, &str); 12] = [
+const KEPT_UNLESS: [(&str, &str); 13] = [
     ("innodb_data_file_path", "ibdata1:12M:autoextend"),
     ("innodb_page_size", "16384"),
     ("lc_time_names", "en_US"),
+    ("read_only", "OFF"),
     ("autocommit", "ON"),
     ("completion_type", "NO_CHAIN"),
     ("group_concat_max_len", "1024"),
@@ -92,6 +98,7 @@ const PATH_SUFFIXES: [&str; 9] = [
     "dir",
     "path",
 ];
+const SIZED_BY_THE_NODE: [&str; 2] = ["innodb_buffer_pool_size", "innodb_redo_log_capacity"];
 /// The connections that a node keeps for itself.
 const NODE_CONNECTIONS: u64 = 20;
 
@@ -109,13 +116,15 @@ pub struct AdoptedOptions {
     /// The size of the buffer pool, if the server has configured one.
     pub buffer_pool_bytes: Option<u64>,
     pub changed: Vec<ChangedOption>,
+    /// The value that each variable should have in the cluster, unless the node manages it or `changed` says that it is dropped.
+    pub(crate) expected: BTreeMap<String, String>,
 }
 
 impl AdoptedOptions {
     #[must_use]
     pub fn from_server(server: &ServerDescription) -> Self {
         let mut options = Self::default();
-        for library in server.plugin_libraries() {
+        for library in BTreeSet::from_iter(server.kept_plugins().map(|(_, library)| library)) {
             options.extra.push(format!("--plugin-load-add={library}"));
         }
         if server.has_native_passwords && server.version >= Version::new(8, 4, 0) {
@@ -126,19 +135,52 @@ impl AdoptedOptions {
         let (kept_unless, without_option) =
             (BTreeMap::from(KEPT_UNLESS), BTreeMap::from(WITHOUT_OPTION));
         let is_dedicated = server.variable("innodb_dedicated_server") == "ON";
+        let argv = MysqldSettings::new(0, 0, Default::default()).argv(server.version, "".as_ref());
+        let own_options = Vec::from_iter(argv.iter().map(|it| it.to_string_lossy().into_owned()));
         for (name, value) in &server.variables {
             let name = name.as_str();
             let is_kept = match kept_unless.get(name).or(without_option.get(name)) {
+                // Without an option, the first node would use the persisted value.
+                _ if server.persisted.contains(name) => true,
                 Some(default) => value != default,
                 // The node's own default would override the size that mysqld computes.
                 None if name == "innodb_buffer_pool_size" && is_dedicated => true,
                 None => ALWAYS_KEPT.contains(&name) || server.configured.contains(name),
             };
-            if is_kept && !DERIVED.contains(&name) {
-                options.add(name, value, server.belongs_to_extension(name));
+            match is_kept {
+                _ if DERIVED.contains(&name) => {}
+                true => options.add(name, value, server.belongs_to_extension(name)),
+                false => options.add_default(name, value, &own_options),
             }
         }
+        let zone = server.variable("time_zone");
+        if zone != "SYSTEM" || server.persisted.contains("time_zone") {
+            options.extra.push(format!("--default-time-zone={zone}"));
+        }
         options
+            .expected
+            .insert("time_zone".to_owned(), zone.to_owned());
+        options
+    }
+
+    /// Records what becomes of a variable that has MySQL's default, given the options that every node passes.
+    fn add_default(&mut self, name: &str, value: &str, own_options: &[String]) {
+        let is_droppable = reason_to_drop(name, value).is_some();
+        let is_overridden = match RULES.iter().find(|rule| rule.name == name) {
+            Some(rule) if rule.value.is_empty() => !rule.accepts(value),
+            Some(rule) => !is_same_value(rule.value, value),
+            None if SIZED_BY_THE_NODE.contains(&name) => true,
+            None if is_droppable && name != "secure_file_priv" => false,
+            None => option_value(own_options, name).is_some_and(|own| !is_same_value(&own, value)),
+        };
+        if is_overridden {
+            self.changed.push(ChangedOption {
+                name: name.to_owned(),
+                reason: "Quorate replaces MySQL's default".to_owned(),
+            });
+        } else if !is_droppable {
+            self.expected.insert(name.to_owned(), value.to_owned());
+        }
     }
 
     fn add(&mut self, name: &str, value: &str, is_of_extension: bool) {
@@ -154,6 +196,11 @@ impl AdoptedOptions {
                     "raised by the node's own {NODE_CONNECTIONS} connections"
                 ));
             }
+            ("innodb_data_file_path", _) if value.contains('/') => {
+                let files = value.split(';').filter_map(|file| file.rsplit('/').next());
+                kept = Some(Vec::from_iter(files).join(";"));
+                reason = Some("its files move into the data directory".to_owned());
+            }
             ("lower_case_table_names", Ok(2)) => {
                 kept = Some("1".to_owned());
                 reason = Some(
@@ -168,6 +215,8 @@ impl AdoptedOptions {
         }
         // A scratch server does not have the plugin or the component.
         let prefix = if is_of_extension { "loose-" } else { "" };
+        self.expected
+            .extend(kept.clone().map(|value| (name.to_owned(), value)));
         let option = kept.map(|value| format!("--{prefix}{}={value}", name.replace('_', "-")));
         self.extra.extend(option);
         let name = name.to_owned();
@@ -204,11 +253,12 @@ fn reason_to_drop(name: &str, value: &str) -> Option<String> {
         "innodb_data_home_dir"
         | "innodb_log_group_home_dir"
         | "innodb_undo_directory"
-        | "innodb_doublewrite_dir"
-        | "innodb_data_file_path"
-            if is_path(name, value) =>
-        {
-            "a path. If it is outside the data directory, move its files into that directory"
+        | "innodb_doublewrite_dir" => "the files that InnoDB needs move into the data directory",
+        "proxy_protocol_networks" => {
+            "mysqld would expect a PROXY header from the node. Set applications.balancers for a load balancer"
+        }
+        "binlog_space_limit" | "binlog_skip_flush_commands" | "encrypt_binlog" => {
+            "Quorate manages the binlog and replication"
         }
         "ssl_ca" | "ssl_cert" | "ssl_key" => {
             "a path. The ports present the certificate in [applications]"
@@ -217,8 +267,14 @@ fn reason_to_drop(name: &str, value: &str) -> Option<String> {
             "only InnoDB is supported"
         }
         "innodb_flush_method" if !conflicts_with_quorate(&option) => return None,
+        "transaction_read_only" if value == "ON" => {
+            "mysqld could not load the clone plugin. Use SET SESSION TRANSACTION READ ONLY in the applications"
+        }
         "offline_mode" => "it would lock the applications out",
-        _ if name.starts_with("mysqlx") || name.starts_with("admin_") => {
+        _ if name.starts_with("mysqlx")
+            || name.starts_with("admin_")
+            || name.starts_with("extra_") =>
+        {
             "the X protocol and the administrative port would bypass the node"
         }
         _ if name.starts_with("keyring_") => "the key mysqld.keyring replaces it",

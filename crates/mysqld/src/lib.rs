@@ -25,6 +25,8 @@ mod run;
 mod session;
 mod settings;
 
+pub use adoption::application_changes::application_changes;
+pub use adoption::comparison::ExpectedConfiguration;
 pub use adoption::{AdoptedOptions, ChangedOption};
 pub use binlog::discarded::prune_discarded;
 pub use binlog::error::RepairError;
@@ -97,10 +99,11 @@ pub use session::event_history::{EventHistory, EventRecord, RecordedEvent, UNKNO
 pub use session::events::{ScheduledEvent, disabled_on_replica};
 pub use session::external_source::{SourceAddress, SourceConnectError};
 pub use session::initial_accounts::{InitialAccounts, InitializationMarker};
-pub use session::inspection::{ServerAccount, ServerDescription};
+pub use session::inspection::{ServerAccount, ServerDescription, ServerFiles};
 pub use session::new_account::NewAccount;
 pub use session::open_transactions::OpenTransaction;
 pub use session::preflight::inexact_tables::INEXACT_TABLE_CHECKS;
+pub use session::preflight::{DANGEROUS_PRIVILEGES, abbreviate_list};
 pub use session::preflight::{PreflightFinding, ServerFacts, Severity, compare_facts};
 pub use session::process_list::StatementState;
 pub use session::replication::{ReplicaRowFormatRequirement, ReplicationSource, ReplicationStatus};
@@ -120,8 +123,8 @@ pub use session::verify::{BaseTable, Definitions, KeyRange, TableName};
 pub use session::xa_deadlock::XaDeadlock;
 pub use settings::history::{
     GlobalVariableChange, RESTORED_SETTINGS_FILE, SettingChangePosition, SettingsHistory,
-    StatementSessionVariables, TIME_ZONE_KEY, affects_apply, is_recorded_setting, is_startup_only,
-    startup_options,
+    StatementSessionVariables, TIME_ZONE_KEY, affects_apply, fixed_options, is_recorded_setting,
+    is_startup_only, startup_options,
 };
 pub use settings::option_values::{as_variable_value, is_same_value, option_value};
 pub use settings::options::{conflicts_with_quorate, variable_name};

@@ -8,7 +8,6 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use quorate_binlog::TransactionChangeSummary;
-use quorate_config::HostRestrictions;
 use quorate_mysqld::Host;
 use quorate_net::{Endpoint, Listener, Net};
 use quorate_proxy::{
@@ -175,7 +174,7 @@ pub(crate) fn start_gate<N: Net, H: Host>(
         server: Endpoint::Tcp(format!("127.0.0.1:{}", config.mysqld.port)),
         hosts: GateHostSettings {
             is_enforced: context.enforces_hosts(),
-            is_transparent: config.applications.host_restrictions == HostRestrictions::Transparent,
+            is_transparent: config.applications.is_transparent(),
             server_ipv6: config.serves_ipv6_clients().then_some(server_ipv6),
             accounts: Arc::new(MysqldAccountLister::new(
                 server.clone(),

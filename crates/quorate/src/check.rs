@@ -1,5 +1,6 @@
 //! `quorate check`: preflight checks of a node's configuration, host and MySQL settings.
 
+mod old_server;
 mod owners;
 mod paths;
 mod report;
@@ -16,8 +17,8 @@ use quorate_client::output::json::OutputArgs;
 use quorate_client::output::size::format_size;
 use quorate_config::{Config, Secrets};
 use quorate_mysqld::{
-    InstallationSearchError, LocalMysqldManager, MysqlInstallation, MysqlSearch, PreflightFinding,
-    ServerFacts, Severity, TemplateDatadir, default_cache,
+    Host, InstallationSearchError, LocalMysqldManager, MysqlInstallation, MysqlSearch,
+    PreflightFinding, ServerFacts, Severity, TemplateDatadir, default_cache,
 };
 use quorate_net::TokioNet;
 use quorate_storage::{dir_bytes, free_bytes};
@@ -32,6 +33,9 @@ use crate::machine::{buffer_pool, parts, peer_mysql};
 /// MySQL server (if it is running), and compares the settings with those of reachable peers. Run it
 /// as the user that runs the node. Nothing is changed. The exit code is 1 if a problem prevents the
 /// node from starting.
+///
+/// After `quorate init --from`, it also compares the first node with the old server, as long as
+/// old-server.json is next to the config file. An unannounced difference is an error too.
 ///
 /// With the config file of a standalone proxy, checks its files and its connection to each node.
 #[derive(Debug, clap::Args)]
@@ -53,7 +57,7 @@ async fn check(args: &CheckArgs) -> anyhow::Result<()> {
         args.output.print(&report, PreflightCheckReport::format)?;
         return report.ensure_can_start();
     }
-    let config = match Config::load(&args.config) {
+    let mut config = match Config::load(&args.config) {
         Ok(config) => config,
         Err(error) => {
             // In the text output, the error message itself lists the problems.
@@ -90,6 +94,7 @@ async fn check(args: &CheckArgs) -> anyhow::Result<()> {
         facts.insert("server_uuid".to_owned(), uuid);
     }
     let secrets = secrets.as_ref().ok();
+    findings.extend(Box::pin(old_server::check(&args.config, &mut config, secrets)).await);
     let node_findings =
         quorate_node::preflight(&TokioNet, &config, secrets, host.as_ref(), facts).await;
     findings.extend(node_findings);
@@ -165,7 +170,9 @@ async fn check_mysqld_options(
 ) -> anyhow::Result<Option<PreflightFinding>> {
     let settings = local_host::settings(config)?;
     let mut rejection = host.validate_options(&settings).await?;
-    if rejection.is_none() && !settings.extra.is_empty() {
+    // A bootstrap tries the options on the data itself, and the applications are waiting for it.
+    let is_adopting = host.datadir_exists() && host.read_marker().is_ok_and(|it| it.is_none());
+    if rejection.is_none() && !settings.extra.is_empty() && !is_adopting {
         let trial = async {
             let scratch = tempfile::Builder::new()
                 .permissions(Permissions::from_mode(access::OWNER_ONLY_MODE))

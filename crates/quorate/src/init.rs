@@ -29,6 +29,8 @@ use quorate_types::Priority;
 use report::GeneratedClusterFilesReport;
 use source::SourceServer;
 use source::instructions::{ACCOUNTS_FILE, FOLLOWER_FILE, LOCAL_PROXY};
+use source::record::RECORD_FILE;
+pub(crate) use source::record::SourceRecord;
 
 /// Generate the config files, certificates and passwords for a new cluster, and print the setup
 /// steps.
@@ -243,7 +245,10 @@ fn generate(out: &Path, plan: &ClusterPlan<'_>) -> anyhow::Result<()> {
         let follower = operations::follower_config(machines, &secrets);
         shared.push((FOLLOWER_FILE.to_owned(), follower, 0o600));
         if !source.account_sql.is_empty() {
-            let sql = format!("SET NAMES utf8mb4;\n{}", source.account_sql);
+            let sql = format!(
+                "SET NAMES utf8mb4, SESSION sql_mode = '';\n{}",
+                source.account_sql
+            );
             shared.push((ACCOUNTS_FILE.to_owned(), sql, 0o600));
         }
     }
@@ -350,6 +355,10 @@ fn node_dirs(
         ];
         files.extend(authority.issue_node(machine.id, &machine.host.to_string())?);
         files.extend(app_cert.clone());
+        if let Some((source, _)) = plan.source.filter(|_| dirs.is_empty()) {
+            let record = serde_json::to_string_pretty(&source.record)?;
+            files.push((RECORD_FILE.to_owned(), record, 0o600));
+        }
         dirs.push((machine.dir_name(), files));
     }
     Ok(dirs)

@@ -5,12 +5,13 @@ use std::path::Path;
 use std::process::Command;
 
 use quorate_tests::debian_packages;
+use tokio::time::Instant;
 
 use super::guide::{ADMIN_HOST, FIRST_DAY, GuideStep, HOSTS, Operator, parse_steps, section};
 use crate::runtimes::wordpress;
 
 const INSTALL: &str = include_str!("../../../docs/getting-started/install.md");
-const MIGRATION: &str = include_str!("../../../docs/operations/migration.md");
+pub(super) const MIGRATION: &str = include_str!("../../../docs/operations/migration.md");
 const RESTART: &str = include_str!("../../../docs/operations/stop-and-restart.md");
 const SCHEMA_CHANGE: &str = include_str!("../../../docs/operations/online-schema-change.md");
 const SECURITY: &str = include_str!("../../../docs/operations/security.md");
@@ -22,7 +23,7 @@ const QUERY: &str = "MYSQL_PWD=blog mysql -S /run/mysqld/mysqld.sock -u wordpres
 const BEHAVIOUR: &str = "SELECT FROM_UNIXTIME(1782900000), FROM_UNIXTIME(1767225600), @@global.sql_mode, \
     @@collation_server, @@max_allowed_packet, @@global.wait_timeout, @@sort_buffer_size, @@long_query_time, @@lc_time_names";
 
-fn steps(page: &str, title: &str) -> Vec<GuideStep> {
+pub(super) fn steps(page: &str, title: &str) -> Vec<GuideStep> {
     parse_steps(section(page, title))
 }
 
@@ -61,7 +62,8 @@ async fn query_through_a_proxy_takes_twelve_commands() {
 async fn adopted_wordpress_keeps_exact_rows_through_daily_work() {
     let mut operator = Operator::boot("journey", &HOSTS).await;
     operator.follow(&steps(FIRST_DAY, "Install")).await;
-    set_up_old_server(&operator).await;
+    start_old_server(&operator);
+    install_wordpress(&operator).await;
     let on_db1 = |operator: &Operator, commands: &str| operator.network.run_on(DB1, commands);
     let behaviour = format!("{QUERY} '{BEHAVIOUR}'");
     let (before, config) = (
@@ -70,10 +72,8 @@ async fn adopted_wordpress_keeps_exact_rows_through_daily_work() {
     );
     assert!(before.starts_with("2026-07-01 12:00:00"), "{before}");
 
-    let migration = MIGRATION.replace("-u root -p <", "-u root -psecret <");
-    for title in ["Inspect the server", "Move the data", "Verify"] {
-        operator.follow(&steps(&migration, title)).await;
-    }
+    move_the_data(&mut operator).await;
+    operator.follow(&steps(MIGRATION, "Verify")).await;
     assert_eq!(on_db1(&operator, &behaviour), before);
     on_db1(
         &operator,
@@ -98,25 +98,59 @@ async fn adopted_wordpress_keeps_exact_rows_through_daily_work() {
     on_db1(&operator, "quorate status --wait 3m; quorate verify");
     operator.network.reboot(DB1).await;
     operator.wait_until(DB1, &behaviour).await;
+
+    on_db1(&operator, "quorate status --wait 3m");
+    operator.make_node_1_primary().await;
+    let page = MIGRATION.replace("-u root -p ", "-u root -psecret ");
+    operator
+        .follow(&steps(&page, "Return to standalone MySQL"))
+        .await;
+    assert_eq!(on_db1(&operator, &behaviour), before);
+    on_db1(&operator, "./php journey/request.php post-0 >>acked");
+    let stored = format!("{QUERY} '{posts}' --default-character-set=utf8mb4");
+    assert_eq!(on_db1(&operator, &stored), acked + "post-0\n");
     operator.finish();
 }
 
-/// Starts a plain server in Berlin, with a root password and a blog that has two posts.
-async fn set_up_old_server(operator: &Operator) {
+/// Inspects the old server on the first machine, and moves it into a cluster.
+pub(super) async fn move_the_data(operator: &mut Operator) {
+    let page = MIGRATION.replace("-u root -p <", "-u root -psecret <");
+    operator.follow(&steps(&page, "Inspect the server")).await;
+    let steps = steps(&page, "Move the data");
+    let stop = steps
+        .iter()
+        .position(|it| it.command.contains("disable --now"));
+    let (preparation, downtime) = steps.split_at(stop.expect("a step stops the server"));
+    operator.follow(preparation).await;
+    let started = Instant::now();
+    operator.follow(downtime).await;
+    println!("the downtime lasted at most {:.1?}", started.elapsed());
+}
+
+/// Creates a blog that has two posts.
+async fn install_wordpress(operator: &Operator) {
     let php = wordpress().await;
     let tree = debian_packages("wordpress", &["php-cli", "php-mysql", "wordpress"]).await;
-    let network = &operator.network;
-    network.copy_to(tree.root(), DB1);
-    network.copy_to(
-        &Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/journey"),
-        DB1,
-    );
+    operator.network.copy_to(tree.root(), DB1);
     let (root, php) = (tree.root().display(), command_line(&php));
     let script = format!(
         r#"mkdir -p "$(dirname {root})"; ln -s "$PWD/wordpress" {root}
         echo '#!/bin/sh
         exec {php} -d mysqli.default_socket=/run/mysqld/mysqld.sock "$@"' >php; chmod +x php
-        ln -sf /usr/share/zoneinfo/Europe/Berlin /etc/localtime
+        ./php journey/request.php install
+        for title in early-1 early-2; do ./php journey/request.php $title >>acked; done"#
+    );
+    operator.network.run_on(DB1, &script);
+}
+
+/// Starts a plain server in Berlin on the first machine, with a root password and an account for WordPress.
+pub(super) fn start_old_server(operator: &Operator) {
+    let network = &operator.network;
+    network.copy_to(
+        &Path::new(env!("CARGO_MANIFEST_DIR")).join("clients/journey"),
+        DB1,
+    );
+    let script = r#"ln -sf /usr/share/zoneinfo/Europe/Berlin /etc/localtime
         cp journey/my.cnf /etc; cp journey/mysql.service /etc/systemd/system
         install -d -o mysql -g mysql /var/lib/mysql
         mysqld --initialize-insecure; systemctl enable --now mysql
@@ -124,11 +158,8 @@ async fn set_up_old_server(operator: &Operator) {
             CREATE USER wordpress@localhost IDENTIFIED BY 'blog'; GRANT ALL ON wordpress.* TO wordpress@localhost;
             ALTER USER root@localhost IDENTIFIED BY 'secret'"
         printf '[client]\nsocket = /run/mysqld/mysqld.sock\n' >>/etc/my.cnf
-        ./php journey/request.php install
-        for title in early-1 early-2; do ./php journey/request.php $title >>acked; done
-        printf '[sql]\naddress = "/run/mysqld/mysqld.sock"\nuser = "root"\npassword = "secret"\n' >old.toml; chmod 600 old.toml"#
-    );
-    network.run_on(DB1, &script);
+        printf '[sql]\naddress = "/run/mysqld/mysqld.sock"\nuser = "root"\npassword = "secret"\n' >old.toml; chmod 600 old.toml"#;
+    network.run_on(DB1, script);
     // The administrator works on this machine, and needs the key that all nodes accept.
     let key = network.run_on(ADMIN_HOST, "cat .ssh/id_ed25519");
     let install_key =

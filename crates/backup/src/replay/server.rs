@@ -11,7 +11,8 @@ use quorate_mysqld::{
     AdminSession, CONTROL_USER, DatadirStateFile, EventHistory, Host, InternalAccountPasswords,
     LocalMysqldManager, LocalMysqldOptions, MysqlInstallation, MysqldSettings, ScheduledEvent,
     SharedSettings, TIME_ZONE_KEY, TemplateDatadir, TemporaryServer, affects_apply, ensure_stopped,
-    is_shared_setting, remove_orphaned_schema_dirs, startup_options, with_replica_overrides,
+    fixed_options, is_shared_setting, remove_orphaned_schema_dirs, startup_options,
+    with_replica_overrides,
 };
 use quorate_net::TokioNet;
 use quorate_schema_change::ForeignKeyCutover;
@@ -63,6 +64,21 @@ async fn disable_events(session: &mut AdminSession) -> anyhow::Result<Vec<Schedu
     session.disable_events().await?;
     session.set_read_only(LOCK_WAIT_SECS).await?;
     Ok(events)
+}
+
+/// Returns the options that activate the plugins of the restored accounts.
+async fn authentication_options(session: &mut AdminSession) -> anyhow::Result<Vec<String>> {
+    // MySQL 9 has removed native passwords, and only 8.4 lists their plugin as disabled.
+    let sql = "SELECT DISTINCT plugin FROM mysql.user LEFT JOIN information_schema.PLUGINS ON PLUGIN_NAME = BINARY plugin \
+               WHERE account_locked = 'N' AND IFNULL(PLUGIN_STATUS <> 'ACTIVE', plugin <> 'mysql_native_password') ORDER BY 1";
+    let plugins: Vec<_> = session
+        .collect_rows("list the accounts' plugins", sql, |row| row.text(0))
+        .await?;
+    let to_option = |plugin: String| match plugin.as_str() {
+        "mysql_native_password" => format!("{plugin}=ON"),
+        _ => format!("plugin_load_add={plugin}.so"),
+    };
+    Ok(plugins.into_iter().map(to_option).collect())
 }
 
 impl RunningMysqld {
@@ -195,6 +211,9 @@ impl RestoreMysqldController {
         if applier.has_merged {
             running.session.purge_old_binlogs().await?;
         }
+        let mut options = Vec::from_iter(fixed_options(&manifest.settings));
+        options.extend(startup_options(&stages.settings));
+        options.extend(authentication_options(&mut running.session).await?);
         let events = self.finish(running, &stages.settings).await?;
         let unknown_events =
             self.record_events(initial_events, manifest, &stages, &events, &executed)?;
@@ -204,7 +223,7 @@ impl RestoreMysqldController {
             executed,
             comparison,
             unknown_events,
-            options: startup_options(&stages.settings).collect(),
+            options,
             settings: non_default_settings(stages.settings, &defaults),
         })
     }

@@ -27,6 +27,7 @@ struct RawReplicationEndpointConfig {
 struct LoginConfigSection {
     address: OneOrMoreAddresses,
     user: Option<String>,
+    #[serde(default)]
     password: String,
     ca: Option<PathBuf>,
     cert: Option<PathBuf>,

@@ -12,11 +12,11 @@ use crate::initial_copy::sql_text::{split_list, split_top_level};
 pub(crate) const GLOBAL_SCOPE: &str = "*.*";
 /// The errors that `GRANT` returns for a missing column, table or routine. They can occur during
 /// the copy because a grant remains on the source after its object is dropped.
-pub(crate) const NO_SUCH_OBJECT: [u16; 3] = [1054, 1146, 1305];
+pub const NO_SUCH_OBJECT: [u16; 3] = [1054, 1146, 1305];
 
 /// The administrative accounts of cloud providers, which are not copied. The roles that providers
 /// grant to their customers are copied.
-const CLOUD_USERS: [&str; 15] = [
+pub const CLOUD_USERS: [&str; 15] = [
     "rdsadmin",
     "rdsrepladmin",
     "rdsrepladmin_priv_checks_user",
@@ -36,19 +36,20 @@ const CLOUD_USERS: [&str; 15] = [
 
 /// One parsed line of `SHOW GRANTS` output.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ParsedGrantStatement {
+pub struct ParsedGrantStatement {
     /// The granted privileges or roles.
-    pub(crate) items: Vec<String>,
+    pub items: Vec<String>,
     /// The object in the `ON` clause, or `None` for a grant of roles.
-    pub(crate) on: Option<String>,
+    pub on: Option<String>,
     /// Whether the grant has `WITH GRANT OPTION` or `WITH ADMIN OPTION`.
-    pub(crate) has_option: bool,
+    pub has_option: bool,
     /// Whether the line is a `REVOKE`, which `SHOW GRANTS` prints for a partial revoke.
-    pub(crate) is_revoke: bool,
+    pub is_revoke: bool,
 }
 
 impl ParsedGrantStatement {
-    fn parse(line: &str) -> Option<Self> {
+    #[must_use]
+    pub fn parse(line: &str) -> Option<Self> {
         let (verb, rest) = line.split_once(' ')?;
         let is_revoke = verb == "REVOKE";
         let (granted, to) = split_top_level(rest, if is_revoke { " FROM " } else { " TO " })?;
@@ -75,7 +76,8 @@ impl ParsedGrantStatement {
         grants.ok_or_else(|| conn.unexpected_result(action))
     }
 
-    pub(crate) fn is_global(&self) -> bool {
+    #[must_use]
+    pub fn is_global(&self) -> bool {
         self.on.as_deref() == Some(GLOBAL_SCOPE)
     }
 
@@ -97,28 +99,43 @@ impl ParsedGrantStatement {
         let action = "grant privileges on a dropped table";
         let statement = self.statement(account);
         let note = format!("{statement} was skipped, because its object does not exist.");
-        if !self.on.as_ref().is_some_and(|on| on.starts_with('`')) {
+        if !self.is_on_table() {
             return Ok(Some(note));
         }
-        // MySQL does not require the table to exist if CREATE is among the privileges.
-        let mut with_create = self.clone();
-        with_create.items.push("CREATE".to_owned());
-        match target.run(action, with_create.statement(account)).await {
-            Err(error) if error.has_code(&NO_SUCH_OBJECT) => return Ok(Some(note)),
-            result => result?,
-        };
-        if !self.has("CREATE") {
-            let revoke = Self {
-                items: vec!["CREATE".to_owned()],
-                is_revoke: true,
-                ..with_create
+        for statement in self.statements_for_missing_table(account) {
+            match target.run(action, statement).await {
+                Err(error) if error.has_code(&NO_SUCH_OBJECT) => return Ok(Some(note)),
+                result => result?,
             };
-            target.run(action, revoke.statement(account)).await?;
         }
         Ok(None)
     }
 
-    pub(crate) fn statement(&self, account: &str) -> String {
+    #[must_use]
+    pub fn is_on_table(&self) -> bool {
+        let on = self.on.as_deref().unwrap_or_default();
+        on.starts_with('`') && on.ends_with('`') && self.items != ["PROXY"]
+    }
+
+    /// MySQL does not require the table to exist if `CREATE` is among the privileges.
+    #[must_use]
+    pub fn statements_for_missing_table(&self, account: &str) -> Vec<String> {
+        if self.has("CREATE") || self.has("ALL PRIVILEGES") {
+            return vec![self.statement(account)];
+        }
+        let mut with_create = self.clone();
+        with_create.items.retain(|item| item != "USAGE");
+        with_create.items.push("CREATE".to_owned());
+        let revoke = Self {
+            items: vec!["CREATE".to_owned()],
+            is_revoke: true,
+            ..self.clone()
+        };
+        vec![with_create.statement(account), revoke.statement(account)]
+    }
+
+    #[must_use]
+    pub fn statement(&self, account: &str) -> String {
         let items = self.items.join(", ");
         let on = self.on.iter().map(|on| format!(" ON {on}"));
         let on: String = on.collect();

@@ -115,7 +115,7 @@ fn is_compared(name: &str, value: &str) -> bool {
         && !is_reserved_option(name)
 }
 
-fn without_text(value: String) -> String {
+pub(crate) fn without_text(value: String) -> String {
     match is_number_or_switch(&value) {
         true => value,
         false => format!("#{:08x}", crc32fast::hash(value.as_bytes())),

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_mysql_wire::Row;
 
 use crate::install::version::Version;
-use crate::session::accounts::NODE_USERS;
+use crate::session::accounts::{NODE_USERS, RESERVED_USERS};
 use crate::session::admin::{AdminSession, AdminSessionError, quote, quote_name, text_pair};
 
 /// `SHOW VARIABLES` cuts values at this length.
@@ -25,22 +25,36 @@ pub struct ServerDescription {
     pub variables: BTreeMap<String, String>,
     /// The variables that an option or a `SET` statement has changed. Empty without the Performance Schema.
     pub configured: BTreeSet<String>,
+    /// The variables in the server's `mysqld-auto.cnf`, whose values there may be outdated or pending.
+    pub persisted: BTreeSet<String>,
     /// The library of each active plugin that is not built in, by the plugin's name in lower case.
     pub plugins: BTreeMap<String, String>,
     pub has_native_passwords: bool,
     pub components: Vec<String>,
     /// The status of the keyring component, such as `Component_name` and `Data_file`.
     pub keyring: BTreeMap<String, String>,
-    /// The accounts that can log in, apart from those of a node.
+    /// The accounts and roles, apart from those of MySQL and of a node.
     pub accounts: Vec<ServerAccount>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServerAccount {
     pub user: String,
     pub host: String,
     pub plugin: String,
     pub has_password: bool,
+    pub is_locked: bool,
+    /// The kind of its `REQUIRE` clause: `ANY`, `X509`, `SPECIFIED` or nothing.
+    pub tls_requirement: String,
+    pub default_roles: String,
+}
+
+/// The files of a server that its data directory may not contain, and the size of all files.
+#[derive(Clone, Debug, Default)]
+pub struct ServerFiles {
+    /// The paths of the undo tablespaces, which may be relative to the data directory.
+    pub undo_tablespaces: Vec<String>,
+    pub bytes: u64,
 }
 
 impl std::fmt::Display for ServerAccount {
@@ -56,11 +70,12 @@ impl ServerDescription {
         self.variables.get(name).map_or("", String::as_str)
     }
 
-    /// Returns the libraries that every node has to load.
-    pub(crate) fn plugin_libraries(&self) -> BTreeSet<&str> {
+    /// Returns the name and the library of each plugin that every node has to load.
+    pub(crate) fn kept_plugins(&self) -> impl Iterator<Item = (&String, &String)> {
         let is_managed = |name: &str| MANAGED_PLUGINS.iter().any(|it| name.starts_with(it));
-        let plugins = self.plugins.iter().filter(|(name, _)| !is_managed(name));
-        plugins.map(|(_, library)| library.as_str()).collect()
+        self.plugins
+            .iter()
+            .filter(move |(name, _)| !is_managed(name))
     }
 
     pub(crate) fn belongs_to_extension(&self, variable: &str) -> bool {
@@ -82,6 +97,7 @@ impl AdminSession {
                 *value = complete.unwrap_or_default();
             }
         }
+        let persisted = "SELECT VARIABLE_NAME FROM performance_schema.persisted_variables";
         let first_column = |row: &Row| row.text(0);
         let configured = "SELECT VARIABLE_NAME FROM performance_schema.variables_info WHERE VARIABLE_SOURCE <> 'COMPILED'";
         let plugins = "SELECT LOWER(PLUGIN_NAME), IFNULL(PLUGIN_LIBRARY, '') FROM information_schema.PLUGINS \
@@ -100,6 +116,9 @@ impl AdminSession {
             configured: self
                 .collect_rows("list the configured options", configured, first_column)
                 .await?,
+            persisted: self
+                .collect_rows("list the persisted options", persisted, first_column)
+                .await?,
             plugins,
             has_native_passwords,
             components: self
@@ -108,63 +127,60 @@ impl AdminSession {
             keyring: self
                 .collect_rows("read the keyring's status", keyring, text_pair)
                 .await?,
-            accounts: self.unlocked_accounts().await?,
+            accounts: self.server_accounts().await?,
         })
     }
 
-    async fn unlocked_accounts(&mut self) -> Result<Vec<ServerAccount>, AdminSessionError> {
-        let sql = "SELECT User, Host, plugin, LENGTH(authentication_string) > 0 FROM mysql.user \
-                   WHERE account_locked = 'N' ORDER BY User, Host";
+    async fn server_accounts(&mut self) -> Result<Vec<ServerAccount>, AdminSessionError> {
+        let sql = "SELECT User, Host, plugin, LENGTH(authentication_string) > 0, account_locked, ssl_type, \
+                   (SELECT GROUP_CONCAT(DEFAULT_ROLE_USER, '@', DEFAULT_ROLE_HOST ORDER BY DEFAULT_ROLE_USER, DEFAULT_ROLE_HOST) \
+                   FROM mysql.default_roles r WHERE r.USER = u.User AND r.HOST = u.Host) FROM mysql.user u ORDER BY User, Host";
         let parse = |row: &Row| {
-            let [user, host, plugin, has_password] = row.texts();
-            (!NODE_USERS.contains(&user.as_str())).then_some(ServerAccount {
+            let [
+                user,
+                host,
+                plugin,
+                has_password,
+                locked,
+                tls_requirement,
+                default_roles,
+            ] = row.texts();
+            let is_internal = NODE_USERS
+                .iter()
+                .chain(&RESERVED_USERS)
+                .any(|it| *it == user);
+            (!is_internal).then_some(ServerAccount {
                 user,
                 host,
                 plugin,
                 has_password: has_password == "1",
+                is_locked: locked == "Y",
+                tls_requirement,
+                default_roles,
             })
         };
         self.collect_rows("list the accounts", sql, parse).await
     }
 
-    /// Returns the statements that create a copy of `account` for another `host`, with its password hash and privileges.
-    pub async fn statements_to_copy_account(
-        &mut self,
-        account: &ServerAccount,
-        host: &str,
-    ) -> Result<Vec<String>, AdminSessionError> {
-        let action = "read the definition of an account";
-        let name = |host| format!("{}@{}", quote_name(&account.user), quote_name(host));
-        let (old, new) = (name(&account.host), name(host));
-        self.run(
-            action,
-            "SET SESSION print_identified_with_as_hex=1, SESSION sql_quote_show_create=1",
-        )
-        .await?;
-        let create = self
-            .run(action, &format!("SHOW CREATE USER {old}"))
-            .await?
-            .scalar();
-        let unexpected = || AdminSessionError::UnexpectedResponse { action };
-        let clauses = create
-            .as_deref()
-            .and_then(|sql| sql.strip_prefix(&format!("CREATE USER {old}")));
-        // MySQL does not escape the quotes in the last clause, which has the account's comment.
-        let clauses = clauses.and_then(|text| text.split(" ATTRIBUTE '{").next());
-        let mut statements = vec![format!(
-            "CREATE USER IF NOT EXISTS {new}{}",
-            clauses.ok_or_else(unexpected)?
-        )];
-        for row in self
-            .run(action, &format!("SHOW GRANTS FOR {old}"))
-            .await?
-            .rows
-        {
-            let [grant] = row.texts();
-            let (privileges, options) = grant.rsplit_once(&old).ok_or_else(unexpected)?;
-            statements.push(format!("{privileges}{new}{options}"));
-        }
-        Ok(statements)
+    pub async fn describe_files(&mut self) -> Result<ServerFiles, AdminSessionError> {
+        /// The account may not list the binlog, or the server has none.
+        const NO_BINLOG_LIST: [u16; 2] = [1227, 1381];
+        let action = "list the server's files";
+        let undo = "SELECT FILE_NAME FROM information_schema.FILES WHERE FILE_TYPE = 'UNDO LOG' ORDER BY 1";
+        let sizes = "SELECT SUM(FILE_SIZE) FROM information_schema.INNODB_TABLESPACES \
+                     UNION ALL SELECT @@innodb_redo_log_capacity \
+                     UNION ALL SELECT SUM(TOTAL_EXTENTS * EXTENT_SIZE) FROM information_schema.FILES \
+                     WHERE TABLESPACE_NAME = 'innodb_system'";
+        let mut sizes: Vec<u64> = self
+            .collect_rows(action, sizes, |row| row.text(0)?.parse().ok())
+            .await?;
+        let binlogs = self.run_ignoring(&NO_BINLOG_LIST, action, "SHOW BINARY LOGS");
+        let binlogs = binlogs.await?.into_iter().flat_map(|result| result.rows);
+        sizes.extend(binlogs.filter_map(|row| row.text(1)?.parse::<u64>().ok()));
+        Ok(ServerFiles {
+            undo_tablespaces: self.collect_rows(action, undo, |row| row.text(0)).await?,
+            bytes: sizes.into_iter().sum(),
+        })
     }
 
     /// Returns the offset of the server's system time zone from UTC, in seconds, at each of these Unix times.

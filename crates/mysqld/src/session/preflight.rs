@@ -3,6 +3,7 @@
 //! with the other servers.
 
 mod account_hosts;
+mod adoption;
 pub(crate) mod inexact_tables;
 
 use std::collections::BTreeMap;
@@ -185,7 +186,7 @@ pub fn compare_facts(
 
 /// Privileges with which an account can release commits that no majority has stored, keep writes
 /// out of the Raft log, or shut down the server so that it acknowledges waiting commits.
-pub(super) const DANGEROUS_PRIVILEGES: &[&str] = &[
+pub const DANGEROUS_PRIVILEGES: &[&str] = &[
     "REPLICATION SLAVE",
     "SYSTEM_VARIABLES_ADMIN",
     "SESSION_VARIABLES_ADMIN",
@@ -243,42 +244,6 @@ impl AdminSession {
         findings.extend(self.check_engines().await?);
         findings.extend(self.check_channels().await?);
         findings.sort();
-        Ok(findings)
-    }
-
-    /// Runs the checks that would fail or warn once a standalone server's data belongs to a node. Its accounts' hosts need
-    /// the nodes' addresses, and are left to the caller.
-    pub async fn adoption_findings(&mut self) -> Result<Vec<PreflightFinding>, AdminSessionError> {
-        let mut findings = conflicting_plugins(&self.active_plugins().await?);
-        findings.extend(self.check_engines().await?);
-        findings.extend(self.check_primary_keys().await?);
-        findings.extend(self.check_inexact_tables().await?);
-        findings.extend(self.check_unlogged_programs().await?);
-        let external = self.check_external_tablespaces().await?;
-        findings.extend(external.map(|finding| PreflightFinding {
-            severity: Severity::Blocking,
-            ..finding
-        }));
-        findings.extend(self.check_accounts().await?);
-        findings.extend(self.check_native_passwords().await?);
-        let sql = "SELECT HOST FROM performance_schema.replication_connection_configuration";
-        let sources = self.query_name_list("list the channels", sql).await?;
-        findings.extend(sources.map(|sources| {
-            let advice = "before you move its data directory, run STOP REPLICA; RESET REPLICA ALL";
-            PreflightFinding::new(
-                Severity::Warning,
-                format!("the server replicates from {sources}"),
-                advice,
-            )
-        }));
-        if self.global_variable("binlog_encryption").await?.as_deref() == Some("1") {
-            let advice = "run SET GLOBAL binlog_encryption=OFF, rotate the binlog, and purge its older files";
-            findings.push(PreflightFinding::new(
-                Severity::Blocking,
-                "the binlog is encrypted",
-                advice,
-            ));
-        }
         Ok(findings)
     }
 
@@ -387,20 +352,25 @@ impl AdminSession {
         }))
     }
 
+    /// Names the routines and events whose text matches the regular expression `pattern`.
+    async fn find_programs(&mut self, pattern: &str) -> Result<Option<String>, AdminSessionError> {
+        let sql = format!(
+            "SELECT CONCAT(kind, ' ', db, '.', name) FROM (SELECT LOWER(ROUTINE_TYPE) kind, ROUTINE_SCHEMA db, ROUTINE_NAME name, \
+             ROUTINE_DEFINITION body FROM information_schema.ROUTINES UNION ALL SELECT 'event', EVENT_SCHEMA, EVENT_NAME, \
+             EVENT_DEFINITION FROM information_schema.EVENTS) programs WHERE db NOT IN {SYSTEM_SCHEMAS} \
+             AND REGEXP_LIKE(body, '{pattern}', 'i') ORDER BY 1"
+        );
+        self.query_name_list("search the stored programs", &sql)
+            .await
+    }
+
     /// Names the procedures and events that assign `sql_log_bin` anything but a literal that turns it on. MySQL forbids
     /// that in functions and triggers.
     async fn check_unlogged_programs(
         &mut self,
     ) -> Result<Option<PreflightFinding>, AdminSessionError> {
-        let sql = format!(
-            "SELECT CONCAT(kind, ' ', db, '.', name) FROM (SELECT 'procedure' kind, ROUTINE_SCHEMA db, ROUTINE_NAME name, \
-             ROUTINE_DEFINITION body FROM information_schema.ROUTINES UNION ALL SELECT 'event', EVENT_SCHEMA, EVENT_NAME, \
-             EVENT_DEFINITION FROM information_schema.EVENTS) programs WHERE db NOT IN {SYSTEM_SCHEMAS} \
-             AND REGEXP_LIKE(body, '(?<![^@]@)sql_log_bin`? *:?= *+(?!1|on|true|default)', 'i') ORDER BY 1"
-        );
-        let programs = self
-            .query_name_list("list the programs that set sql_log_bin", &sql)
-            .await?;
+        let pattern = "(?<![^@]@)sql_log_bin`? *:?= *+(?!1|on|true|default)";
+        let programs = self.find_programs(pattern).await?;
         Ok(programs.map(|programs| {
             PreflightFinding::new(
                 Severity::Warning,
@@ -554,7 +524,8 @@ fn check_facts(facts: &ServerFacts) -> Vec<PreflightFinding> {
 }
 
 /// Joins the first few names, followed by the number of omitted ones.
-fn abbreviate_list(names: &[String]) -> String {
+#[must_use]
+pub fn abbreviate_list(names: &[String]) -> String {
     let first = names
         .iter()
         .take(LISTED_NAMES_MAX)

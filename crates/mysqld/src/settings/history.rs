@@ -26,6 +26,12 @@ const STARTUP_ONLY: &[(&str, &str)] = &[
     ("ngram_token_size", "2"),
 ];
 
+const FIXED_DEFAULTS: [(&str, &str); 3] = [
+    ("innodb_data_file_path", "ibdata1:12M:autoextend"),
+    ("innodb_page_size", "16384"),
+    ("lower_case_table_names", "0"),
+];
+
 /// The shared settings that affect only client sessions. They never change how a transaction is
 /// applied, and some of them could make a restore fail.
 const CLIENT_ONLY: &[&str] = &[
@@ -111,6 +117,15 @@ pub fn startup_options(settings: &SharedSettings) -> impl Iterator<Item = String
         Some(format!("{name}={value}"))
     };
     STARTUP_ONLY.iter().filter_map(to_option)
+}
+
+/// Like [`startup_options`], for the settings that are fixed when a data directory is initialized.
+pub fn fixed_options(settings: &BTreeMap<String, String>) -> impl Iterator<Item = String> {
+    let is_default = |name: &str, value: &str| FIXED_DEFAULTS.contains(&(name, value));
+    let changed = settings
+        .iter()
+        .filter(move |(name, value)| !is_default(name, value));
+    changed.map(|(name, value)| format!("{name}={value}"))
 }
 
 /// Returns whether the setting `name` can affect how a transaction is applied.

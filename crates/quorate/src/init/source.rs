@@ -1,20 +1,32 @@
 //! `quorate init --from`: inspects a running server, and derives the nodes' configuration from it.
 
+mod account_copy;
+mod account_hosts;
+mod account_proposal;
 mod accounts;
 mod addresses;
+mod copy_commands;
 pub(super) mod instructions;
+pub(super) mod record;
 
 use std::io::IsTerminal;
 use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
+use accounts::LoginRules;
 use addresses::MachineAddresses;
 use anyhow::{Context, bail, ensure};
 use quorate_client::files::hosts::NodeIdHostAndRole;
 use quorate_client::output::time::{now, to_unix_ms};
+use quorate_migration::ParsedGrantStatement;
 use quorate_migration::follow::connect_for_inspection;
-use quorate_mysqld::{AdminSession, AdoptedOptions, PreflightFinding, ServerDescription, Severity};
+use quorate_mysql_wire::Row;
+use quorate_mysqld::{
+    AdminSession, AdoptedOptions, PreflightFinding, ServerDescription, ServerFiles, Severity,
+    abbreviate_list, application_changes,
+};
+use record::SourceRecord;
 
 use crate::machine::time_zone::{self, ZoneSamples};
 
@@ -35,6 +47,10 @@ pub(super) struct SourceServer {
     pub(super) problems: Vec<PreflightFinding>,
     /// The statements that create the proposed accounts.
     pub(super) account_sql: String,
+    pub(super) record: SourceRecord,
+    files: ServerFiles,
+    /// The server's systemd unit, if it is known.
+    unit: Option<String>,
 }
 
 impl SourceServer {
@@ -45,37 +61,67 @@ impl SourceServer {
     ) -> anyhow::Result<Self> {
         let (mut session, host) = connect_for_inspection(file).await?;
         let inspect = async {
-            let server = session.describe_server().await?;
-            let addresses =
-                MachineAddresses::find(machines, &host, server.variable("hostname")).await;
-            let mut problems = session.adoption_findings().await?;
-            problems.extend(extension_problems(&server));
-            problems.extend(binlog_location_problem(&server));
-            let accounts = accounts::review(&mut session, &server.accounts, &addresses).await?;
-            problems.extend(accounts.problems);
-            problems.sort_by_key(|problem| problem.severity);
-            let samples = sample_zone(&mut session).await?;
-            anyhow::Ok((server, addresses, problems, accounts.sql, samples))
+            let source = Box::pin(Self::read(&mut session, machines, &host)).await?;
+            anyhow::Ok((source, sample_zone(&mut session).await?))
         };
         let inspected = tokio::time::timeout(INSPECTION_TIMEOUT, inspect).await;
-        let (server, addresses, problems, account_sql, samples) = inspected
+        let (mut source, samples) = inspected
             .context("the server did not respond in time")?
-            .context("failed to inspect the server; the account needs SELECT and PROCESS on *.*")?;
-        let mut options = AdoptedOptions::from_server(&server);
-        let default_zone = server.variable("time_zone");
-        let system_zone = choose_zone(&samples, zone, &server)?;
-        if default_zone != "SYSTEM" {
-            options
-                .extra
-                .push(format!("--default-time-zone={default_zone}"));
-        }
+            .context("failed to inspect the server; the account needs SELECT, PROCESS, EVENT and TRIGGER on *.*")?;
+        source.system_zone = choose_zone(&samples, zone, &source.server)?;
+        Ok(source)
+    }
+
+    async fn read(
+        session: &mut AdminSession,
+        machines: &[NodeIdHostAndRole],
+        host: &str,
+    ) -> anyhow::Result<Self> {
+        let (server, files) = (
+            record::describe_server(session).await?,
+            session.describe_files().await?,
+        );
+        let addresses = MachineAddresses::find(machines, host, server.variable("hostname")).await;
+        let (options, for_accounts) = (
+            AdoptedOptions::from_server(&server),
+            &addresses.for_accounts,
+        );
+        let review = accounts::review(
+            session,
+            &server.accounts,
+            for_accounts,
+            LoginRules::GENERATED,
+        )
+        .await?;
+        let record = SourceRecord::take(
+            session,
+            (&server, &options),
+            (&review, for_accounts),
+            files.bytes,
+        )
+        .await?;
+        let account_sql = review.proposals.sql();
+        let mut problems = session.adoption_findings().await?;
+        problems.extend(extension_problems(&server));
+        problems.extend(binlog_location_problem(&server));
+        problems.extend(replicated_events_problem(session).await?);
+        problems.extend(visibility_problem(session).await?);
+        problems.extend(review.problems);
+        problems.extend(application_changes(&server));
+        problems.sort_by_key(|problem| problem.severity);
         Ok(Self {
+            unit: addresses
+                .is_source_local()
+                .then(copy_commands::find_unit)
+                .flatten(),
             server,
             options,
-            system_zone,
+            system_zone: None,
             addresses,
             problems,
             account_sql,
+            record,
+            files,
         })
     }
 
@@ -177,6 +223,45 @@ fn binlog_location_problem(server: &ServerDescription) -> Option<PreflightFindin
             "copy the data directory only if the server's error log ends with `Shutdown complete`",
         )
     })
+}
+
+async fn visibility_problem(
+    session: &mut AdminSession,
+) -> anyhow::Result<Option<PreflightFinding>> {
+    let parse = |row: &Row| ParsedGrantStatement::parse(&row.text(0)?);
+    let grants: Vec<_> = session
+        .collect_rows("list the own grants", "SHOW GRANTS", parse)
+        .await?;
+    let has = |name: &&str| {
+        grants
+            .iter()
+            .any(|it| it.is_global() && it.items.iter().any(|item| item == name))
+    };
+    Ok((!["EVENT", "TRIGGER"].iter().all(has)).then(|| {
+        PreflightFinding::new(
+            Severity::Warning,
+            "the inspecting account may not see all events and triggers, so they are neither checked nor compared later",
+            "use an account with EVENT and TRIGGER on *.*",
+        )
+    }))
+}
+
+async fn replicated_events_problem(
+    session: &mut AdminSession,
+) -> anyhow::Result<Option<PreflightFinding>> {
+    let events = session.scheduled_events().await?;
+    let replicated = events.iter().filter(|event| event.is_replicated);
+    let names = Vec::from_iter(replicated.map(|event| event.quoted_name()));
+    Ok((!names.is_empty()).then(|| {
+        PreflightFinding::new(
+            Severity::Warning,
+            format!(
+                "these events are disabled only because they were replicated: {}",
+                abbreviate_list(&names)
+            ),
+            "decide with ALTER EVENT … ENABLE or DISABLE whether the cluster runs them",
+        )
+    }))
 }
 
 async fn sample_zone(session: &mut AdminSession) -> anyhow::Result<ZoneSamples> {

@@ -245,8 +245,8 @@ async fn check_and_prepare(
     session: &mut AdminSession,
 ) -> Result<BootstrapDataFingerprint, BootstrapFromDatadirError> {
     let mut forbidden = String::new();
-    // A new cluster enforces host restrictions by default.
-    for finding in session.preflight(true).await? {
+    // A new cluster enforces host restrictions by default. The slow checks that only give advice would prolong the downtime.
+    for finding in session.startup_preflight(true).await? {
         match finding.severity {
             Severity::Blocking => forbidden.push_str(&format!("\n  {finding}")),
             Severity::Warning | Severity::Info => {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use quorate_mysqld::{
     AdminSession, AdminSessionError, Host, RESTORED_SETTINGS_FILE, SharedSettings, TIME_ZONE_KEY,
-    is_shareable_setting, is_shared_setting, setting_for_apply_error,
+    is_shareable_setting, is_shared_setting, option_value, setting_for_apply_error,
 };
 
 use crate::core::context::NodeContext;
@@ -30,7 +30,7 @@ pub(super) struct ClusterSettings<H> {
 
 impl<H: Host> ClusterSettings<H> {
     /// Loads the cluster's settings from this node's file. Without that file, uses the settings
-    /// that came with the data: from a restore, or from `SET PERSIST`.
+    /// that came with the data: from a restore, or from `SET PERSIST` unless `mysqld.extra` has them.
     pub(super) fn load(context: &Arc<NodeContext>, host: &H) -> Self {
         let cluster = Self {
             context: context.clone(),
@@ -53,7 +53,9 @@ impl<H: Host> ClusterSettings<H> {
             }
         } else if let Some(bytes) = state_file::read(&host.datadir().join(PERSISTED_VARIABLES_FILE))
         {
-            cluster.publish(persisted_settings(&bytes));
+            let mut settings = persisted_settings(&bytes);
+            settings.retain(|name, _| option_value(&context.config.mysqld.extra, name).is_none());
+            cluster.publish(settings);
         }
         cluster
     }

@@ -3,267 +3,242 @@
 //! A node admits a client of another machine only if the client's address matches the same accounts of its user as the
 //! node's own address does. One account must therefore cover the client and all nodes, and no other may match only the client.
 
-use std::fmt::Write as _;
-use std::net::Ipv4Addr;
+use std::collections::BTreeSet;
 
-use quorate_mysql_wire::HostPattern;
-use quorate_mysqld::{AdminSession, PreflightFinding, ServerAccount, Severity};
+use quorate_mysqld::{AdminSession, PreflightFinding, ServerAccount, Severity, abbreviate_list};
 
-use super::addresses::{MachineAddresses, resolve};
+use super::account_copy::{AccountGrants, password_hashes};
+use super::account_hosts::{
+    covers_clients, covers_nodes, has_address_host, is_for_every_host, may_admit_clients,
+    may_match_a_node,
+};
+use super::account_proposal::{AccountProposals, TRANSPARENT};
+use super::addresses::AccountAddresses;
 
-/// A wider subnet is no better than `'%'`.
-const PREFIX_BITS_MIN: u32 = 8;
-const TRANSPARENT: &str = "set applications.host_restrictions = \"transparent\"";
-/// The inspecting account may not see all such objects.
-const UNLESS_DEFINER: &str = "unless it is the DEFINER of a view, trigger, routine or event";
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Subnet {
-    first: u32,
-    bits: u32,
+/// The settings of the nodes that decide which accounts can log in.
+#[derive(Clone, Copy)]
+pub(super) struct LoginRules {
+    /// Whether mysqld sees each client's own address.
+    pub(super) is_transparent: bool,
+    /// Whether TLS ends at the node, which cannot pass a client's certificate on.
+    pub(super) ends_tls: bool,
 }
 
-impl Subnet {
-    fn new(address: Ipv4Addr, bits: u32) -> Self {
-        let mask = u32::MAX.checked_shl(32 - bits).unwrap_or(0);
-        let first = address.to_bits() & mask;
-        Self { first, bits }
-    }
-
-    /// Parses an address, a subnet, or a pattern such as `10.0.%`.
-    fn from_host(host: &str) -> Option<Self> {
-        if let HostPattern::Network { address, mask } = HostPattern::parse(host) {
-            return Some(Self::new(address, mask.count_ones()));
-        }
-        let start = host.trim_end_matches(".%");
-        let octets = start.split('.').count().min(4);
-        let address = format!("{start}{}", ".0".repeat(4 - octets)).parse().ok()?;
-        (start != host).then(|| Self::new(address, 8 * octets as u32))
-    }
-
-    /// Returns the smallest subnet that contains both.
-    fn union(self, other: Self) -> Self {
-        let common = (self.first ^ other.first).leading_zeros();
-        Self::new(self.first.into(), common.min(self.bits).min(other.bits))
-    }
-
-    fn hosts_mask(self) -> u32 {
-        u32::MAX.checked_shr(self.bits).unwrap_or(0)
-    }
-
-    fn to_host(self) -> String {
-        let (first, mask) = (
-            Ipv4Addr::from(self.first),
-            Ipv4Addr::from(!self.hosts_mask()),
-        );
-        match self.bits {
-            32 => first.to_string(),
-            _ => format!("{first}/{mask}"),
-        }
-    }
-
-    fn describe_clients(self) -> String {
-        let [first, last] = [self.first, self.first | self.hosts_mask()].map(Ipv4Addr::from);
-        let count = u64::from(self.hosts_mask()) + 1;
-        format!("anyone with its password at {first} to {last} ({count} addresses)")
-    }
-}
-
-fn is_local(account: &ServerAccount) -> bool {
-    let host = account.host.to_ascii_lowercase();
-    ["localhost", "::1"].contains(&host.as_str()) || host.starts_with("127.")
-}
-
-/// Returns whether the account's host is an address pattern, which would still match its clients but not the nodes.
-fn must_be_dropped(account: &ServerAccount) -> bool {
-    !is_local(account) && HostPattern::parse(&account.host) != HostPattern::Name
-}
-
-fn covers_nodes(account: &ServerAccount, addresses: &MachineAddresses) -> bool {
-    let pattern = HostPattern::parse(&account.host);
-    let matches = |address: &Ipv4Addr| pattern.matches(Some((*address).into())) == Some(true);
-    let servers = addresses.servers.as_ref();
-    pattern == HostPattern::Any || servers.is_some_and(|servers| servers.iter().all(matches))
-}
-
-/// Returns whether every client of `narrow` is known to match `wide` too.
-fn covers_clients(wide: &ServerAccount, narrow: &ServerAccount) -> bool {
-    let subnets = Subnet::from_host(&wide.host).zip(Subnet::from_host(&narrow.host));
-    HostPattern::parse(&wide.host) == HostPattern::Any
-        || subnets.is_some_and(|(wide, narrow)| wide.union(narrow) == wide)
+impl LoginRules {
+    /// The rules of a generated `node.toml`.
+    pub(super) const GENERATED: Self = Self {
+        is_transparent: false,
+        ends_tls: true,
+    };
 }
 
 /// Returns the remedy for an account that must not become reachable from more machines.
-fn reason_against_a_copy(account: &ServerAccount) -> Option<&'static str> {
-    Some(match account.user.as_str() {
+fn reason_against_a_copy(account: &ServerAccount) -> Option<(Severity, &'static str)> {
+    let remedy = match account.user.as_str() {
         "root" | "debian-sys-maint" => {
-            "use it only on a node, with `quorate sql --local`. For administration, run `quorate account --dba`"
+            let remedy = "use it only on a node, with `quorate sql --local`. For administration, run `quorate account --dba`";
+            return Some((Severity::Warning, remedy));
         }
         _ if account.plugin == "auth_socket" => {
-            "auth_socket works only on mysqld's own socket. Give the application an account with a password"
+            "auth_socket works only on mysqld's own socket. Give the application an account with a password, and lock this one"
         }
         "" => {
-            "an anonymous account is unsafe in a network. Give the application an account of its own"
+            "an anonymous account is unsafe in a network. Give the application an account of its own, and drop this one"
         }
-        _ if !account.has_password => "it has no password. Set one, and run this command again",
+        _ if !account.has_password => {
+            "it has no password. Set one and run `quorate init --from` again, or lock the account"
+        }
         _ => return None,
-    })
+    };
+    Some((Severity::Blocking, remedy))
 }
 
 #[derive(Default)]
 pub(super) struct AccountReview {
     pub(super) problems: Vec<PreflightFinding>,
-    pub(super) sql: String,
+    pub(super) proposals: AccountProposals,
+    /// The accounts that the operator has to change.
+    pub(super) unusable: BTreeSet<String>,
 }
 
 pub(super) async fn review(
     session: &mut AdminSession,
     accounts: &[ServerAccount],
-    addresses: &MachineAddresses,
+    addresses: &AccountAddresses,
+    rules: LoginRules,
 ) -> anyhow::Result<AccountReview> {
+    let settings = "SET SESSION print_identified_with_as_hex=1, SESSION sql_quote_show_create=1";
+    session.run("set the format of accounts", settings).await?;
     let mut review = AccountReview::default();
+    // The accounts for subnets that cover the nodes, and the pairs of such an account and one of its user for every host.
+    let (mut subnets, mut pairs) = (Vec::new(), Vec::new());
     for of_user in accounts.chunk_by(|a, b| a.user == b.user) {
-        let working = of_user.iter().find(|it| covers_nodes(it, addresses));
+        let (locked, unlocked): (Vec<_>, Vec<_>) = of_user.iter().partition(|it| it.is_locked);
+        // An anonymous account for some addresses would distinguish the clients of every user.
+        let works = |it: &&ServerAccount| {
+            covers_nodes(it, addresses) && (!it.user.is_empty() || is_for_every_host(it))
+        };
+        let (working, others): (Vec<_>, Vec<_>) = unlocked.iter().copied().partition(works);
+        for account in unlocked {
+            review.check_certificate(account, rules);
+        }
+        if !rules.is_transparent {
+            let blocking = locked.iter().filter(|it| may_match_a_node(it, addresses));
+            let of_nodes = Vec::from_iter(
+                blocking
+                    .chain(&working)
+                    .copied()
+                    .filter(|it| !is_for_every_host(it)),
+            );
+            let (everywhere, narrower): (Vec<_>, Vec<_>) = working
+                .iter()
+                .copied()
+                .partition(|it| is_for_every_host(it));
+            review.check_nesting(&narrower, &of_nodes);
+            pairs.extend(
+                everywhere
+                    .iter()
+                    .flat_map(|wide| of_nodes.iter().map(move |narrow| (*wide, *narrow))),
+            );
+            subnets.extend(narrower.into_iter().cloned());
+        }
         let mut failing = Vec::new();
-        for account in of_user.iter().filter(|it| !covers_nodes(it, addresses)) {
-            match (reason_against_a_copy(account), working) {
-                (_, Some(other)) if must_be_dropped(account) => {
-                    let remedy = match covers_clients(other, account) {
-                        true => format!(
-                            "{TRANSPARENT}. Or drop it, {UNLESS_DEFINER}, so that its clients log in as {other}"
-                        ),
-                        false => TRANSPARENT.to_owned(),
-                    };
-                    review.add(&[account], remedy);
+        for account in others {
+            match reason_against_a_copy(account) {
+                _ if has_address_host(account) && rules.is_transparent => {}
+                _ if has_address_host(account) && !working.is_empty() => {
+                    review.refuse_beside(account, &working)
                 }
-                (Some(remedy), _) => review.add(&[account], remedy.to_owned()),
-                (None, Some(other)) => review.add(
-                    &[account],
-                    format!("its clients will log in as {other}. Check that account's password, privileges and host"),
-                ),
-                (None, None) => failing.push(account),
+                Some((severity, remedy)) => review.add(severity, &[account], remedy.to_owned()),
+                None if working.is_empty() => failing.push(account),
+                None => {
+                    review
+                        .check_substitute(session, account, &working, addresses)
+                        .await?
+                }
             }
         }
         if !failing.is_empty() {
-            let remedy = review.propose(session, &failing, addresses).await?;
-            review.add(&failing, remedy);
+            let (severity, remedy) = review
+                .proposals
+                .propose(session, (&failing, &locked), addresses)
+                .await?;
+            review.add(severity, &failing, remedy);
         }
     }
+    subnets.extend(review.proposals.accounts.iter().cloned());
+    review.check_conflicts(&pairs, &subnets);
     Ok(review)
 }
 
-/// Returns the narrowest subnet with all nodes and the clients of all `accounts`, if their addresses are known.
-async fn covering_subnet(
-    accounts: &[&ServerAccount],
-    addresses: &MachineAddresses,
-) -> Option<Subnet> {
-    let single = |address| Subnet::new(address, 32);
-    let mut subnets: Vec<_> = addresses.servers.clone()?.into_iter().map(single).collect();
-    for account in accounts {
-        subnets.push(match Subnet::from_host(&account.host) {
-            _ if is_local(account) => single(addresses.source?),
-            Some(subnet) => subnet,
-            None if must_be_dropped(account) || account.host.contains('%') => return None,
-            None => match resolve(&account.host).await? {
-                address if address.is_loopback() => single(addresses.source?),
-                address => single(address),
-            },
-        });
-    }
-    let subnet = subnets.into_iter().reduce(Subnet::union);
-    subnet.filter(|subnet| subnet.bits >= PREFIX_BITS_MIN)
-}
-
 impl AccountReview {
-    fn add(&mut self, accounts: &[&ServerAccount], remedy: String) {
+    fn add(&mut self, severity: Severity, accounts: &[&ServerAccount], remedy: String) {
         let names: Vec<_> = accounts.iter().map(ToString::to_string).collect();
         let problem = format!("{} cannot log in to the cluster", names.join(" and "));
-        let finding = PreflightFinding::new(Severity::Warning, problem, remedy);
-        self.problems.push(finding);
+        self.problems
+            .push(PreflightFinding::new(severity, problem, remedy));
+        if severity == Severity::Blocking {
+            self.unusable.extend(names);
+        }
     }
 
-    /// Adds the statements for one account in place of a user's `accounts`, if possible. Returns the remedy.
-    async fn propose(
+    fn check_certificate(&mut self, account: &ServerAccount, rules: LoginRules) {
+        if rules.ends_tls && ["X509", "SPECIFIED"].contains(&account.tls_requirement.as_str()) {
+            let remedy = format!(
+                "it requires a client certificate, but TLS ends at the node. Remove cert and key from [applications], which turns \
+                 session migration off. ALTER USER {account} REQUIRE SSL would widen the account to anyone with its password"
+            );
+            self.add(Severity::Blocking, &[account], remedy);
+        }
+    }
+
+    /// Reports an account for a subnet if another one of its user matches a node too, but not all of its clients.
+    fn check_nesting(&mut self, subnets: &[&ServerAccount], of_nodes: &[&ServerAccount]) {
+        for wide in subnets {
+            if let Some(narrow) = of_nodes
+                .iter()
+                .find(|it| *it != wide && !covers_clients(it, wide))
+            {
+                let remedy = format!(
+                    "its clients that {narrow} does not match are refused, because a node matches both. Drop one of them, or {TRANSPARENT}"
+                );
+                self.add(Severity::Blocking, &[wide], remedy);
+            }
+        }
+    }
+
+    /// A node chooses a client's substitute address before it knows the user. The clients of `wide` outside `narrow` need a
+    /// loopback address, and those of an account for a subnet need the node's.
+    fn check_conflicts(
+        &mut self,
+        pairs: &[(&ServerAccount, &ServerAccount)],
+        subnets: &[ServerAccount],
+    ) {
+        for (wide, narrow) in pairs {
+            let others = subnets
+                .iter()
+                .filter(|it| it.user != wide.user && !covers_clients(narrow, it));
+            let others = Vec::from_iter(others.map(ToString::to_string));
+            if !others.is_empty() {
+                let remedy = format!(
+                    "a client outside {narrow} can use either that account or {}, but not both. Drop {narrow}, or {TRANSPARENT}",
+                    abbreviate_list(&others)
+                );
+                self.add(Severity::Blocking, &[wide], remedy);
+            }
+        }
+    }
+
+    /// Reports an account for some addresses, whose user has `working` accounts too.
+    fn refuse_beside(&mut self, account: &ServerAccount, working: &[&ServerAccount]) {
+        let remedy = match working.iter().find(|other| covers_clients(other, account)) {
+            Some(other) => format!(
+                "{TRANSPARENT}. Or drop it, unless it is the DEFINER of a view, trigger, routine or event, so that its clients log \
+                 in as {other}, with that account's password and privileges"
+            ),
+            None => TRANSPARENT.to_owned(),
+        };
+        self.add(Severity::Blocking, &[account], remedy);
+    }
+
+    /// Checks the account that the clients of a local or named `account` will get instead.
+    async fn check_substitute(
         &mut self,
         session: &mut AdminSession,
-        accounts: &[&ServerAccount],
-        addresses: &MachineAddresses,
-    ) -> anyhow::Result<String> {
-        let Some(subnet) = covering_subnet(accounts, addresses).await else {
-            return Ok(format!(
-                "no IPv4 subnet is known to contain its clients and all nodes. Run this command on the server's machine, where the nodes' \
-                 names must resolve, or create an account for such a subnet, or for \
-                 the clients' addresses and {TRANSPARENT}"
-            ));
-        };
-        let host = subnet.to_host();
-        let mut copies = Vec::new();
-        for account in accounts {
-            copies.push(session.statements_to_copy_account(account, &host).await?);
+        account: &ServerAccount,
+        working: &[&ServerAccount],
+        addresses: &AccountAddresses,
+    ) -> anyhow::Result<()> {
+        let mut admitting = Vec::new();
+        for other in working {
+            if may_admit_clients(other, account, addresses).await {
+                admitting.push(*other);
+            }
         }
-        // Equal passwords have different hashes, so only the privileges can be compared.
-        let is_uniform = copies.windows(2).all(|pair| pair[0][1..] == pair[1][1..]);
-        let (Some(statements), Some(first), true) = (copies.first(), accounts.first(), is_uniform)
+        let Some(other) = admitting
+            .into_iter()
+            .reduce(|a, b| if covers_clients(a, b) { b } else { a })
         else {
-            return Ok(format!(
-                "they have different privileges, but only one account of a user can cover the nodes. Give each application \
-                 its own user, for the host '{host}'"
-            ));
+            let remedy = "no account of its user covers both its clients and the nodes. Give the application its own user";
+            self.add(Severity::Blocking, &[account], remedy.to_owned());
+            return Ok(());
         };
-        let (new, clients) = (
-            ServerAccount {
-                host,
-                ..(*first).clone()
-            },
-            subnet.describe_clients(),
-        );
-        let _ = writeln!(self.sql, "\n-- A copy of {first}, for {clients}");
-        self.sql
-            .extend(statements.iter().map(|sql| format!("{sql};\n")));
-        let mut remedy = format!(
-            "accounts.sql creates {new} with the password and privileges of {first}. Then {clients} can log in"
-        );
-        for account in accounts.iter().filter(|it| must_be_dropped(it)) {
-            let _ = write!(
-                remedy,
-                ". The clients of {account} are still refused until you drop it, {UNLESS_DEFINER}. Instead of both, you can {TRANSPARENT}"
+        let mut grants = AccountGrants::read(session, account).await?;
+        grants.remove_stale(session).await?;
+        let missing = grants.missing_from(&AccountGrants::read(session, other).await?);
+        let start = format!("its clients will log in as {other}");
+        if !missing.is_empty() {
+            let remedy = format!(
+                "{start}, which lacks {}. Give the application its own user, or lock this account. Granting that would widen {other}",
+                abbreviate_list(&missing)
             );
+            self.add(Severity::Blocking, &[account], remedy);
+        } else if password_hashes(session, account).await?
+            != password_hashes(session, other).await?
+        {
+            let remedy = format!("{start}. Check that they have that account's password");
+            self.add(Severity::Warning, &[account], remedy);
         }
-        Ok(remedy)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn subnet_is_the_narrowest_with_the_nodes_and_the_clients() {
-        let node = |last| Ipv4Addr::new(10, 0, 0, last);
-        let addresses = MachineAddresses {
-            servers: Some(vec![node(5), node(6), node(7)]),
-            source: Some(node(5)),
-            ..MachineAddresses::default()
-        };
-        for (host, expected) in [
-            ("localhost", Some("10.0.0.4/255.255.255.252")),
-            ("127.0.0.1", Some("10.0.0.4/255.255.255.252")),
-            ("10.0.0.9", Some("10.0.0.0/255.255.255.240")),
-            ("10.0.1.%", Some("10.0.0.0/255.255.254.0")),
-            ("10.3.0.0/16", Some("10.0.0.0/255.252.0.0")),
-            ("192.168.0.1", None),
-            ("10.0.0._", None),
-            ("%.example", None),
-            ("2001:db8::7", None),
-        ] {
-            let account = ServerAccount {
-                user: "app".to_owned(),
-                host: host.to_owned(),
-                plugin: String::new(),
-                has_password: true,
-            };
-            let subnet = covering_subnet(&[&account], &addresses).await;
-            assert_eq!(subnet.map(Subnet::to_host).as_deref(), expected, "{host}");
-        }
+        Ok(())
     }
 }

@@ -6,15 +6,22 @@ use std::time::Duration;
 
 use quorate_client::files::hosts::NodeIdHostAndRole;
 use quorate_net::{Net, TokioNet};
+use serde::{Deserialize, Serialize};
 
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The addresses that decide which accounts can log in to the cluster.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(super) struct AccountAddresses {
+    /// The addresses of all nodes with a server, unless one is unknown.
+    pub(super) servers: Option<Vec<Ipv4Addr>>,
+    pub(super) source: Option<Ipv4Addr>,
+}
 
 #[derive(Default)]
 pub(in crate::init) struct MachineAddresses {
     pub(in crate::init) nodes: BTreeMap<u64, Ipv4Addr>,
-    /// The addresses of all nodes with a server, unless one is unknown.
-    pub(super) servers: Option<Vec<Ipv4Addr>>,
-    pub(super) source: Option<Ipv4Addr>,
+    pub(super) for_accounts: AccountAddresses,
     /// The node on the existing server's machine, if there is one.
     pub(in crate::init) source_node: Option<u64>,
     /// The addresses of the machine that runs the command.
@@ -81,12 +88,14 @@ impl MachineAddresses {
         let source_node = by_address.or_else(by_name).map(|machine| machine.id);
         let servers = machines.iter().filter(|machine| !machine.witness);
         Self {
-            servers: servers
-                .map(|machine| nodes.get(&machine.id).copied())
-                .collect(),
-            source: source_node
-                .and_then(|id| nodes.get(&id).copied())
-                .or(source),
+            for_accounts: AccountAddresses {
+                servers: servers
+                    .map(|machine| nodes.get(&machine.id).copied())
+                    .collect(),
+                source: source_node
+                    .and_then(|id| nodes.get(&id).copied())
+                    .or(source),
+            },
             nodes,
             source_node,
             own: TokioNet.interface_addresses(),
@@ -100,7 +109,9 @@ impl MachineAddresses {
     }
 
     pub(super) fn is_source_local(&self) -> bool {
-        self.source.is_some_and(|it| self.own.contains(&it.into()))
+        self.for_accounts
+            .source
+            .is_some_and(|it| self.own.contains(&it.into()))
     }
 
     /// Returns a node's address if it is known, and otherwise its name.

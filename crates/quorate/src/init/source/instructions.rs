@@ -1,19 +1,21 @@
 //! The report of `quorate init --from`, and the commands that move the server's data into the cluster.
 
+use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
 
 use quorate_client::files::hosts::NodeIdHostAndRole;
 use quorate_client::output::shell::shell_quote;
+use quorate_client::output::size::format_size;
 use quorate_mysqld::Severity;
 
 use super::SourceServer;
+use super::copy_commands::CopyCommands;
 
 pub(in crate::init) const ACCOUNTS_FILE: &str = "accounts.sql";
 pub(in crate::init) const FOLLOWER_FILE: &str = "follower.toml";
 /// The name of the proxy for the applications on the server's machine.
 pub(in crate::init) const LOCAL_PROXY: &str = "local";
-const DATADIR: &str = "/var/lib/quorate/mysql";
 
 /// Renders what was carried over, and what needs attention.
 pub(in crate::init) fn render_report(source: &SourceServer) -> String {
@@ -31,12 +33,20 @@ pub(in crate::init) fn render_report(source: &SourceServer) -> String {
         );
     }
     text.push_str("\nChanged or dropped options:\n\n");
+    let mut by_reason = BTreeMap::<_, Vec<_>>::new();
     for option in &options.changed {
-        let _ = writeln!(text, "- {}: {}", option.name, option.reason);
+        by_reason
+            .entry(&option.reason)
+            .or_default()
+            .push(option.name.as_str());
+    }
+    for (reason, names) in by_reason {
+        let _ = writeln!(text, "- {}: {reason}", names.join(", "));
     }
     text.push_str(
         "\nThe server reports only options that are also variables, with their current values. Check my.cnf for others, such\n\
-         as performance-schema-instrument, log-isam or skip-character-set-client-handshake, and for edits since its start.\n",
+         as performance-schema-instrument, log-isam or skip-character-set-client-handshake, and for edits since its start.\n\
+         Where mysqld derives a default from the machine, the nodes' value may differ.\n",
     );
     if !source.problems.is_empty() {
         text.push_str("\nBefore you move the data:\n\n");
@@ -62,7 +72,7 @@ pub(in crate::init) fn remind_of_errors(source: &SourceServer) -> Option<&'stati
         .iter()
         .any(|it| it.severity == Severity::Blocking);
     has_errors.then_some(
-        "\nFix the errors in the report above first. The cluster does not start with them.\n",
+        "\nFix the errors in the report above first. With them, the cluster does not start, or an application cannot log in.\n",
     )
 }
 
@@ -82,6 +92,12 @@ pub(in crate::init) fn render_steps(
              mysql -u root -p < {dir}/{ACCOUNTS_FILE}\n"
         );
     }
+    let _ = write!(
+        text,
+        "\nEach node needs {} for the data. Before any downtime, check {}:\n\n  sudo quorate install {name} --no-start\n",
+        format_size(source.record.data_bytes),
+        first.host
+    );
     append_move(&mut text, source, first, name);
     append_live_migration(&mut text, source, (file, dir), first, name);
     let proxy = match source.addresses.is_source_local() {
@@ -95,6 +111,11 @@ pub(in crate::init) fn render_steps(
         "\nOnce the old server has stopped, the applications on its machine keep {} through a proxy.\n{proxy}\n",
         source.local_addresses().join(" and ")
     );
+    let _ = write!(
+        text,
+        "\nOn {}, compare the cluster with the old server:\n\n  sudo -u mysql quorate check\n",
+        first.host
+    );
     if let Some(port) = source.remote_port() {
         let _ = writeln!(
             text,
@@ -105,36 +126,34 @@ pub(in crate::init) fn render_steps(
 }
 
 fn append_move(text: &mut String, source: &SourceServer, first: &NodeIdHostAndRole, name: &str) {
-    let host = &first.host;
+    let (host, bracketed) = (first.host.to_string(), first.host.bracketed());
     let is_on_first = source.addresses.source_node == Some(first.id);
-    let copy = |from: &str, to: &str| match is_on_first {
-        true => format!("sudo cp -aT {} {to}", shell_quote(from)),
-        false => format!(
-            "sudo rsync -a {} root@{}:{to}",
-            shell_quote(from),
-            host.bracketed()
-        ),
+    let mut commands = CopyCommands {
+        remote: (!is_on_first).then_some((&host, &bracketed)),
+        ..CopyCommands::default()
     };
-    // This fails if an earlier copy exists, whose stale files would damage the new one.
-    let create = match is_on_first {
-        true => format!("sudo mkdir {DATADIR}"),
-        false => format!("sudo ssh root@{host} mkdir {DATADIR}"),
-    };
-    let _ = write!(
-        text,
-        "\nEither move the data directory, with downtime. On the old server's machine:\n\n  \
-         sudo systemctl disable --now mysql\n  {create} && {}\n",
-        copy(source.server.variable("datadir"), DATADIR)
-    );
+    commands.copy_data(&source.server, &source.files);
     if let Some((from, to)) = source.keyring() {
-        let _ = writeln!(text, "  {}", copy(from, to));
+        commands.copy(from, to);
     }
-    if !is_on_first {
-        let _ = write!(text, "\nThen on {host}:\n\n");
-    }
+    let (unit, hint) = match &source.unit {
+        Some(unit) => (shell_quote(unit), ""),
+        None => ("mysql".to_owned(), ", whose unit is mysqld on RHEL"),
+    };
+    let (mut on_source, mut on_node) = (commands.on_source, commands.on_node);
+    on_source.insert(0, format!("sudo systemctl disable --now {unit}"));
+    on_node.push("sudo chown -R mysql:mysql /var/lib/quorate".to_owned());
+    on_node.push(format!("sudo quorate install {name} --bootstrap"));
+    let between = match is_on_first {
+        true => " &&\n  ".to_owned(),
+        false => format!("\n\nThen on {host}:\n\n  "),
+    };
     let _ = writeln!(
         text,
-        "  sudo chown -R mysql:mysql /var/lib/quorate\n  sudo quorate install {name} --bootstrap"
+        "\nEither move the data directory, with downtime. On the old server's machine{hint}:\n\n  {}",
+        [on_source, on_node]
+            .map(|it| it.join(" &&\n  "))
+            .join(&between)
     );
 }
 
@@ -152,7 +171,7 @@ fn append_live_migration(
     if let (Some(node), Some(port)) = (source.addresses.source_node, source.remote_port()) {
         let _ = write!(
             text,
-            "\nUntil the old server has stopped, change port {port} to 7010 in node-{node}/node.toml."
+            "\nUntil the old server has stopped, change port {port} to 7010 in /etc/quorate/node.toml of node {node}."
         );
     }
     let host = &first.host;
@@ -160,7 +179,6 @@ fn append_live_migration(
     let _ = write!(
         text,
         "\nThe address in {file} must be one that every node can reach. Copy that file to {host} as old.toml, and run there:\n\n  \
-         sudo quorate install {name} --no-start\n  \
          sudo install -o mysql -g mysql -m 600 old.toml /etc/quorate/\n  \
          sudo -u mysql quorate follow copy --source /etc/quorate/old.toml --config /etc/quorate/node.toml\n  \
          sudo quorate install {name} --bootstrap\n\n\
