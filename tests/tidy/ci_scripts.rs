@@ -50,7 +50,7 @@ fn changed_files_select_their_features() {
             "crates/quorate/src/drill.rs tests/nightly/xa.rs",
             "demo failover xa",
         ),
-        ("docs/operations/backup.md", "backup install"),
+        ("docs/operations/offsite-backups.md", "backup install"),
         ("docs/develop/glossary.md tests/e2e/xa.rs", ""),
         ("tests/nightly/removed_feature.rs", ""),
         ("crates/consensus/src/lib.rs", all.as_str()),

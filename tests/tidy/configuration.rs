@@ -10,7 +10,7 @@ use super::assert_no_violations;
 use super::markdown::{backticked, first_column, read_file, table_rows};
 
 const REFERENCE_PAGE: &str = "docs/reference/configuration.md";
-const EXAMPLE_PAGE: &str = "docs/getting-started/install.md";
+const EXAMPLE_PAGE: &str = "docs/reference/configuration.md";
 
 const KEY_TABLE_HEADER: &str = "| key | type | default | meaning |";
 

@@ -23,7 +23,7 @@ use serde_json::Value;
 
 use crate::BINARY;
 
-const MANUAL: &str = include_str!("../../../docs/operations/backup.md");
+const MANUAL: &str = include_str!("../../../docs/operations/offsite-backups.md");
 const SECTION_HEADING: &str = "## Copy backups to an object store";
 /// The Python packages of moto, a mock S3 server.
 const S3_PACKAGES: [&str; 3] = ["moto[s3]==5.2.5", "flask==3.1.3", "flask-cors==6.0.5"];

@@ -7,7 +7,7 @@ use super::guide::{
     ADMIN_HOST, CLUSTER_OPTIONS, FIRST_DAY, GuideStep, HOSTS, Operator, parse_steps, section,
 };
 
-const BACKUP: &str = include_str!("../../../docs/operations/backup.md");
+const OFFSITE: &str = include_str!("../../../docs/operations/offsite-backups.md");
 const RESTORE: &str = include_str!("../../../docs/operations/point-in-time-recovery.md");
 const UNDO: &str = include_str!("../../../docs/operations/undo.md");
 const REHEARSALS: &str = include_str!("../../../docs/operations/rehearsals.md");
@@ -106,8 +106,7 @@ async fn fetch_offsite_copy(operator: &mut Operator) {
     let prepare = "install rclone /usr/bin; install -d -o mysql /srv/bucket /srv/fetched
         umask 077; echo QUORATE_S3_BUCKET=:local:/srv/bucket >/etc/quorate/offsite.env";
     operator.network.run_on(ADMIN_HOST, prepare);
-    let (page, _) = BACKUP.split_once("[restic]").expect("no such link");
-    let copy = steps(page, "Copy backups to an object store", false);
+    let copy = steps(OFFSITE, "Copy backups to an object store", false);
     operator.follow(split_before(&copy, "journalctl").0).await;
     // Repeated starts would otherwise reach systemd's rate limit.
     let check =

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 use super::{TIMEOUT, start_cluster};
 use crate::runtimes::{client_file, runtime};
 
-const CONNECT_PAGE: &str = include_str!("../../../docs/applications/connect.md");
+const EXAMPLES_PAGE: &str = include_str!("../../../docs/applications/examples.md");
 const ERRORS_PAGE: &str = include_str!("../../../docs/applications/errors.md");
 const MANUAL_CA_PATH: &str = "/etc/shop/ca.pem";
 const PASSWORD_VARIABLE: (&str, &str) = ("DB_PASSWORD", "app");
@@ -48,7 +48,7 @@ impl Example {
     }
 
     fn code(&self, cluster: &Cluster) -> String {
-        let code = code_block(CONNECT_PAGE, self.language);
+        let code = code_block(EXAMPLES_PAGE, self.language);
         assert!(code.contains(MANUAL_CA_PATH), "{} uses no CA", self.title);
         code.replace(
             MANUAL_CA_PATH,
@@ -58,7 +58,7 @@ impl Example {
 
     fn stated_recovery_time(&self) -> Duration {
         let start = format!("| {}", self.title);
-        let row = CONNECT_PAGE.lines().find(|line| line.starts_with(&start));
+        let row = EXAMPLES_PAGE.lines().find(|line| line.starts_with(&start));
         let seconds =
             row.and_then(|row| row.strip_suffix(" s |")?.rsplit(' ').next()?.parse().ok());
         Duration::from_secs(seconds.expect("the manual states no recovery time"))

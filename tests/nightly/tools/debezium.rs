@@ -18,7 +18,7 @@ use crate::BINARY;
 use crate::runtimes::{debezium_jars, jdk};
 
 const CDC_PAGE: &str = include_str!("../../../docs/operations/change-data-capture.md");
-const CONNECT_PAGE: &str = include_str!("../../../docs/applications/connect.md");
+const EXAMPLES_PAGE: &str = include_str!("../../../docs/applications/examples.md");
 /// The settings that Kafka Connect would provide.
 const ENGINE_PROPERTIES: &str = "name=shop\ndatabase.include.list=app\nconverter.schemas.enable=false\n\
     offset.storage.file.filename=offsets\nschema.history.internal.file.filename=history\n\
@@ -116,7 +116,7 @@ async fn create_key_stores(dir: &Path) {
 
 /// Writes with the manual's URL for Connector/J, while its first host is down.
 async fn check_connector_j(dir: &Path) {
-    let url: String = block_after(CONNECT_PAGE, "jdbc:mysql:")
+    let url: String = block_after(EXAMPLES_PAGE, "jdbc:mysql:")
         .split_whitespace()
         .collect();
     let url = url

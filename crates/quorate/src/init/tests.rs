@@ -174,7 +174,7 @@ fn instructions_cover_every_machine() {
 
 #[test]
 fn manual_matches_generated_config() {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/getting-started/install.md");
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/configuration.md");
     let page = std::fs::read_to_string(page).unwrap();
     let machines = parse(&["10.0.0.1", "10.0.0.2", "10.0.0.3"], None).unwrap();
     let text = node_config::render(&machines[0], &plan(&machines, false));
