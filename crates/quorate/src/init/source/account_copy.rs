@@ -159,6 +159,11 @@ pub(super) async fn password_hashes(
         .texts())
 }
 
+/// Salted hashes cannot be compared, but their number can.
+pub(super) fn has_more_passwords([_, second]: &[String; 2], [_, other]: &[String; 2]) -> bool {
+    !second.is_empty() && other.is_empty()
+}
+
 /// Returns the statements that create a copy of `account` for another `host`, with its password hashes and with `grants`.
 pub(super) async fn copy_statements(
     session: &mut AdminSession,

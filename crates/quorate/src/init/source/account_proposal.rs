@@ -6,7 +6,8 @@ use std::fmt::Write as _;
 use quorate_mysqld::{AdminSession, ServerAccount, Severity, abbreviate_list};
 
 use super::account_copy::{
-    AccountGrants, copy_statements, defined_objects, password_hashes, retire_statements,
+    AccountGrants, copy_statements, defined_objects, has_more_passwords, password_hashes,
+    retire_statements,
 };
 use super::account_hosts::{
     covering_subnet, has_address_host, is_exact, is_for_every_host, may_match_a_node,
@@ -60,7 +61,10 @@ fn find_obstacle(first: &Original<'_>, originals: &[Original<'_>]) -> Option<&'s
     if originals.iter().any(|it| describe(it) != describe(first)) {
         Some("they have different privileges")
     } else {
-        let is_taken_over = |it: &Original<'_>| it.hashes != first.hashes && !is_exact(it.account);
+        let is_taken_over = |it: &Original<'_>| {
+            it.hashes != first.hashes && !is_exact(it.account)
+                || has_more_passwords(&it.hashes, &first.hashes)
+        };
         originals
             .iter()
             .any(is_taken_over)

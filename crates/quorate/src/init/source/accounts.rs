@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use quorate_mysqld::{AdminSession, PreflightFinding, ServerAccount, Severity, abbreviate_list};
 
-use super::account_copy::{AccountGrants, password_hashes};
+use super::account_copy::{AccountGrants, has_more_passwords, password_hashes};
 use super::account_hosts::{
     covers_clients, covers_nodes, has_address_host, is_for_every_host, may_admit_clients,
     may_match_a_node,
@@ -233,9 +233,16 @@ impl AccountReview {
                 abbreviate_list(&missing)
             );
             self.add(Severity::Blocking, &[account], remedy);
-        } else if password_hashes(session, account).await?
-            != password_hashes(session, other).await?
-        {
+            return Ok(());
+        }
+        let own = password_hashes(session, account).await?;
+        let theirs = password_hashes(session, other).await?;
+        if has_more_passwords(&own, &theirs) {
+            let remedy = format!(
+                "{start}, which has no second password. Give them that account's password, and run ALTER USER {account} DISCARD OLD PASSWORD"
+            );
+            self.add(Severity::Blocking, &[account], remedy);
+        } else if own != theirs {
             let remedy = format!("{start}. Check that they have that account's password");
             self.add(Severity::Warning, &[account], remedy);
         }
