@@ -21,10 +21,11 @@ const RESTARTS_MAX: u32 = 3;
 /// Waits until the copy is waiting for the `session` that holds the lock, or that session has failed.
 ///
 /// The lock keeps the table open. After a `FLUSH TABLES` by anyone, no session can open the table again until it is closed,
-/// and MySQL sees no deadlock in that.
+/// and MySQL sees no deadlock in that. `FLUSH TABLES WITH READ LOCK` also blocks all writes while it waits.
 async fn wait_for_flush(session: &mut AdminSession, copy_session_id: u64) {
     let sql = format!(
-        "SELECT 1 FROM information_schema.PROCESSLIST WHERE ID = {copy_session_id} AND STATE = 'Waiting for table flush'"
+        "SELECT 1 FROM information_schema.PROCESSLIST WHERE ID = {copy_session_id} \
+         AND STATE IN ('Waiting for table flush', 'Waiting for global read lock')"
     );
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -195,17 +195,29 @@ async fn copy_keeps_concurrent_writes_and_survives_a_failover() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn flush_tables_does_not_block_the_copy_forever() {
-    let (cluster, _certs) = start_with_policy("numbering-flush", 1, "online_or_plain").await;
+    number_rows_while_repeating("numbering-flush", &["FLUSH LOCAL TABLES"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn global_read_lock_does_not_block_the_copy_forever() {
+    let statements = [
+        "FLUSH TABLES WITH READ LOCK",
+        "UNLOCK TABLES",
+        "DO SLEEP(0.01)",
+    ];
+    number_rows_while_repeating("numbering-read-lock", &statements).await;
+}
+
+async fn number_rows_while_repeating(test_name: &str, statements: &[&str]) {
+    let (cluster, _certs) = start_with_policy(test_name, 1, "online_or_plain").await;
     let primary = cluster.wait_for_primary(TIMEOUT).await;
     let (mut sql, mut root) = (
         cluster.connect(primary).await,
         cluster.node(primary).root().await,
     );
-    root.run_all(&["SET lock_wait_timeout = 1"]).await;
     let flushes = async {
         loop {
-            // This times out while the table is in use.
-            let _ = root.run("FLUSH LOCAL TABLES").await;
+            root.run_all(statements).await;
         }
     };
     let changes = async {
