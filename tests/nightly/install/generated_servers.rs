@@ -21,7 +21,7 @@ const VARIABLES_PER_SERVER: u64 = 150;
 const TIMEOUT: Duration = Duration::from_secs(40);
 const NODE: NodeId = NodeId(1);
 /// The prefixes of variables that each session replaces, or with which the old server could not start or run the test.
-const UNCHANGED: [&str; 22] = [
+const UNCHANGED: [&str; 23] = [
     "ssl_fips_mode",
     "myisam_recover_options",
     "character_set_client",
@@ -44,6 +44,8 @@ const UNCHANGED: [&str; 22] = [
     "offline_mode",
     "performance_schema",
     "port",
+    // It follows the port, which the report names.
+    "report_port",
 ];
 /// Options that must be the same at the initialization, with `{}` for the directory around the data directory.
 const LAYOUTS: [&str; 14] = [
@@ -189,10 +191,12 @@ fn initialize(installation: &MysqlInstallation, dir: &Path, layout: &[String]) -
         let mut server =
             MysqldProcess::on_datadir(installation, &dir.join("data"), &dir.join("old.sock"), None);
         let port = format!("--port={}", free_ports(1)[0]);
-        server
-            .command()
-            .args(layout)
-            .args([&port, "--bind-address=127.0.0.1", "--mysqlx=OFF"]);
+        server.command().args(layout).args([
+            &port,
+            "--bind-address=127.0.0.1",
+            "--mysqlx=OFF",
+            "--secure-file-priv=NULL",
+        ]);
         server
     };
     let mut initializer = prepare();
