@@ -3,6 +3,8 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
+use quorate_sql::matches_like;
+
 /// The host part of a MySQL account.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HostPattern {
@@ -60,31 +62,11 @@ impl HostPattern {
                 IpAddr::V4(client) => client.to_bits() & mask == address.to_bits(),
                 IpAddr::V6(_) => false,
             }),
-            Self::Text(pattern) => Some(is_like(&client?.to_string(), pattern)),
+            Self::Text(pattern) => Some(matches_like(&client?.to_string(), pattern)),
             Self::Name => Some(false),
             Self::Unusual => None,
         }
     }
-}
-
-/// Compares ASCII text with a pattern in which `%` is any text and `_` is any character.
-fn is_like(text: &str, pattern: &str) -> bool {
-    let text = text.as_bytes();
-    // For each length, whether the pattern so far matches the start of the text with that length.
-    let mut matched = vec![false; text.len() + 1];
-    matched[0] = true;
-    for symbol in pattern.bytes() {
-        if symbol == b'%' {
-            let shortest = matched.iter().position(|matched| *matched);
-            matched[shortest.unwrap_or(text.len() + 1)..].fill(true);
-            continue;
-        }
-        for (at, byte) in text.iter().enumerate().rev() {
-            matched[at + 1] = matched[at] && (symbol == b'_' || symbol == *byte);
-        }
-        matched[0] = false;
-    }
-    matched[text.len()]
 }
 
 #[cfg(test)]

@@ -22,13 +22,20 @@ const ALWAYS_KEPT: [&str; 4] = [
     "lower_case_table_names",
     "sql_mode",
 ];
-/// The variables that are kept unless they have these defaults. MySQL does not report the origin of the first four, and
-/// counts the others as configured because the inspecting session sets them.
-const KEPT_UNLESS: [(&str, &str); 13] = [
+/// The variables that are kept unless they have these defaults. MySQL does not report the origin of the first group, and
+/// counts the second as configured because the inspecting session sets them.
+const KEPT_UNLESS: [(&str, &str); 19] = [
+    ("character_set_filesystem", "binary"),
+    ("default_storage_engine", "InnoDB"),
+    ("default_tmp_storage_engine", "InnoDB"),
+    ("enable_cascade_triggers", "OFF"),
+    ("enable_secondary_engine_statistics", "ON"),
     ("innodb_data_file_path", "ibdata1:12M:autoextend"),
     ("innodb_page_size", "16384"),
     ("lc_time_names", "en_US"),
+    ("max_delayed_threads", "20"),
     ("read_only", "OFF"),
+    // The second group.
     ("autocommit", "ON"),
     ("completion_type", "NO_CHAIN"),
     ("group_concat_max_len", "1024"),
@@ -39,12 +46,14 @@ const KEPT_UNLESS: [(&str, &str); 13] = [
     ("transaction_read_only", "OFF"),
     ("wait_timeout", "28800"),
 ];
-/// The variables that only `SET GLOBAL` can change, with their defaults.
-const WITHOUT_OPTION: [(&str, &str); 15] = [
+/// The variables that only `SET` can change, with their defaults.
+const WITHOUT_OPTION: [(&str, &str); 17] = [
     ("default_collation_for_utf8mb4", "utf8mb4_0900_ai_ci"),
     ("foreign_key_checks", "ON"),
     ("keyring_operations", "ON"),
+    ("max_insert_delayed_threads", "20"),
     ("profiling", "OFF"),
+    ("rbr_exec_mode", "STRICT"),
     ("sql_auto_is_null", "OFF"),
     ("sql_big_selects", "ON"),
     ("sql_buffer_result", "OFF"),
@@ -217,7 +226,11 @@ impl AdoptedOptions {
         let prefix = if is_of_extension { "loose-" } else { "" };
         self.expected
             .extend(kept.clone().map(|value| (name.to_owned(), value)));
-        let option = kept.map(|value| format!("--{prefix}{}={value}", name.replace('_', "-")));
+        let option = kept.and_then(|value| match name {
+            // The only option of a variable that takes no value.
+            "core_file" => (value == "ON").then(|| "--core-file".to_owned()),
+            _ => Some(format!("--{prefix}{}={value}", name.replace('_', "-"))),
+        });
         self.extra.extend(option);
         let name = name.to_owned();
         self.changed

@@ -21,7 +21,8 @@ const VARIABLES_PER_SERVER: u64 = 150;
 const TIMEOUT: Duration = Duration::from_secs(40);
 const NODE: NodeId = NodeId(1);
 /// The prefixes of variables that each session replaces, or with which the old server could not start or run the test.
-const UNCHANGED: [&str; 23] = [
+const UNCHANGED: [&str; 24] = [
+    "core_file",
     "ssl_fips_mode",
     "myisam_recover_options",
     "character_set_client",
@@ -47,8 +48,8 @@ const UNCHANGED: [&str; 23] = [
     // It follows the port, which the report names.
     "report_port",
 ];
-/// Options that must be the same at the initialization, with `{}` for the directory around the data directory.
-const LAYOUTS: [&str; 14] = [
+/// Options that need a special value, or must be the same at the initialization, with `{}` for the directory around the data directory.
+const LAYOUTS: [&str; 17] = [
     "--lower-case-table-names=1",
     "--innodb-page-size=8k",
     "--innodb-data-file-path=system1:16M;system2:12M:autoextend",
@@ -63,6 +64,9 @@ const LAYOUTS: [&str; 14] = [
     "--ngram-token-size=3",
     "--innodb-ft-min-token-size=2",
     "--default-time-zone=+09:00",
+    "--core-file",
+    "--character-set-filesystem=utf8mb4",
+    "--default-tmp-storage-engine=MyISAM",
 ];
 const DATA: [&str; 9] = [
     "CREATE DATABASE app",
@@ -75,7 +79,7 @@ const DATA: [&str; 9] = [
     "CREATE EVENT app.rests ON SCHEDULE EVERY 1 YEAR DISABLE DO DO 1",
     "INSTALL COMPONENT 'file://component_log_sink_json'",
 ];
-/// These fail if the server lacks the plugin.
+/// These fail if the plugin is missing.
 const OPTIONAL_ACCOUNTS: [&str; 2] = [
     "CREATE USER native@'%' IDENTIFIED WITH mysql_native_password BY 'x'",
     "CREATE USER 'debian-sys-maint'@localhost IDENTIFIED WITH auth_socket",
@@ -331,7 +335,7 @@ async fn check_reports_later_differences(cluster: &Cluster) {
             "SET GLOBAL div_precision_increment = 29",
             "div_precision_increment",
         ),
-        ("REVOKE SELECT ON app.* FROM app@'%'", "lacks SELECT"),
+        ("REVOKE SELECT ON app.* FROM app@'%'", "is missing SELECT"),
         ("ALTER EVENT app.rests ENABLE", "rests"),
         ("ALTER EVENT app.runs DISABLE", "runs"),
         (

@@ -43,7 +43,7 @@ pub(super) async fn check(
     checked.await.unwrap_or_else(|error| {
         let problem = format!("failed to compare this node with the old server ({error:#})");
         let advice = "run the check again. Once the move is verified, delete old-server.json";
-        vec![PreflightFinding::new(Severity::Warning, problem, advice)]
+        vec![PreflightFinding::new(Severity::Blocking, problem, advice)]
     })
 }
 
@@ -52,13 +52,18 @@ async fn compare(
     config: &Config,
     secrets: Option<&Secrets>,
 ) -> anyhow::Result<Vec<PreflightFinding>> {
-    // Other checks report the secrets, and a mysqld that is not running.
+    // Another check reports the secrets.
     let Some(secrets) = secrets else {
         return Ok(Vec::new());
     };
     let login = connect_local(config, CONTROL_USER, secrets.control.clone());
     match timeout(STATEMENT_TIMEOUT, login).await {
         Ok(Ok(mut session)) => record.compare(&mut session, config).await,
-        _ => Ok(Vec::new()),
+        // `quorate install` runs this check before the node has started, or created its accounts.
+        _ => Ok(vec![PreflightFinding::new(
+            Severity::Warning,
+            "this node has not been compared with the old server yet",
+            "run `quorate check` again once the node is running",
+        )]),
     }
 }

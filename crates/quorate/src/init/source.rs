@@ -7,6 +7,7 @@ mod accounts;
 mod addresses;
 mod copy_commands;
 pub(super) mod instructions;
+mod privileges;
 pub(super) mod record;
 
 use std::io::IsTerminal;
@@ -108,8 +109,7 @@ impl SourceServer {
         problems.extend(visibility_problem(session).await?);
         problems.extend(review.problems);
         problems.extend(application_changes(&server));
-        problems.sort_by_key(|problem| problem.severity);
-        Ok(Self {
+        let mut source = Self {
             unit: addresses
                 .is_source_local()
                 .then(copy_commands::find_unit)
@@ -122,7 +122,25 @@ impl SourceServer {
             account_sql,
             record,
             files,
-        })
+        };
+        source.problems.extend(source.port_problem(machines));
+        source.problems.sort_by_key(|problem| problem.severity);
+        Ok(source)
+    }
+
+    /// All nodes but the first start before the downtime.
+    fn port_problem(&self, machines: &[NodeIdHostAndRole]) -> Option<PreflightFinding> {
+        let mut others = machines.iter().skip(1).filter(|it| !it.witness);
+        let machine = others.find(|it| self.addresses.source_node == Some(it.id))?;
+        Some(PreflightFinding::new(
+            Severity::Blocking,
+            format!(
+                "node {} cannot start while the old server has port {}",
+                machine.id,
+                self.remote_port()?
+            ),
+            format!("put {} first in --hosts", machine.host),
+        ))
     }
 
     /// Returns the server's TCP port, if the cluster can take it over.

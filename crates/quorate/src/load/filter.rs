@@ -75,7 +75,7 @@ fn only_switches_keys(tokens: SqlTokenizer<'_>) -> bool {
     matches!(&tokens[..], [_, _, _, switch, keys] if switch.is_any(&["disable", "enable"]) && keys.is_word("keys"))
 }
 
-/// Returns the statement's text. If it sets `sql_mode`, that lacks the modes that MySQL 8.0 has removed.
+/// Returns the statement's text. If it sets `sql_mode`, that text omits the modes that MySQL 8.0 has removed.
 fn without_removed_modes<'d>(statement: &DumpStatement<'d>) -> Cow<'d, [u8]> {
     let mut tokens = statement.tokens();
     let is_set = statement.command.is_none() && tokens.next().is_some_and(|it| it.is_word("set"));

@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 
 use anyhow::Context;
 use quorate_migration::{NO_SUCH_OBJECT, ParsedGrantStatement};
+use quorate_mysql_wire::Row;
 use quorate_mysqld::{AdminSession, ServerAccount};
-use quorate_sql::{SqlDialect, quote, quote_name, split_list};
+use quorate_sql::{quote, quote_name, split_list};
+
+use super::privileges::{DIALECT, missing_privileges};
 
 const ACTION: &str = "read the definition of an account";
 const NO_SUCH_DATABASE: u16 = 1049;
-/// `SHOW GRANTS` prints names in backticks, in which a backslash is no escape.
-const DIALECT: SqlDialect = SqlDialect::DEFAULT;
 
 fn sql_name(user: &str, host: &str) -> String {
     format!("{}@{}", quote_name(user), quote_name(host))
@@ -24,7 +25,39 @@ impl AccountGrants {
         session: &mut AdminSession,
         account: &ServerAccount,
     ) -> anyhow::Result<Self> {
-        let sql = format!("SHOW GRANTS FOR {}", sql_name(&account.user, &account.host));
+        Self::show(session, account, "").await
+    }
+
+    /// Also reads the privileges of the account's default roles.
+    pub(super) async fn read_at_login(
+        session: &mut AdminSession,
+        account: &ServerAccount,
+    ) -> anyhow::Result<Self> {
+        // `USING` fails for a default role that was never granted.
+        let sql = format!(
+            "SELECT FROM_USER, FROM_HOST FROM mysql.role_edges JOIN mysql.default_roles \
+             ON (TO_USER, TO_HOST, FROM_USER, FROM_HOST) = (USER, HOST, DEFAULT_ROLE_USER, DEFAULT_ROLE_HOST) \
+             WHERE USER = {} AND HOST = {}",
+            quote(&account.user),
+            quote(&account.host)
+        );
+        let to_name = |row: &Row| Some(sql_name(&row.text(0)?, &row.text(1)?));
+        let roles: Vec<_> = session.collect_rows(ACTION, &sql, to_name).await?;
+        match roles.is_empty() {
+            true => Self::read(session, account).await,
+            false => Self::show(session, account, &format!(" USING {}", roles.join(", "))).await,
+        }
+    }
+
+    async fn show(
+        session: &mut AdminSession,
+        account: &ServerAccount,
+        using: &str,
+    ) -> anyhow::Result<Self> {
+        let sql = format!(
+            "SHOW GRANTS FOR {}{using}",
+            sql_name(&account.user, &account.host)
+        );
         let rows = session.run(ACTION, &sql).await?.rows;
         let grants = rows
             .iter()
@@ -56,43 +89,8 @@ impl AccountGrants {
         all
     }
 
-    /// Returns the privileges of `self` that `other` certainly lacks.
     pub(super) fn missing_from(&self, other: &Self) -> Vec<String> {
-        let is_granted = |item: &str, on: &str| {
-            let schema = on
-                .split_once("`.")
-                .and_then(|(start, _)| start.split_once('`'));
-            let schema = schema.map(|(_, name)| format!("`{name}`.*"));
-            let kind = item.split(" (").next().unwrap_or(item);
-            other
-                .0
-                .iter()
-                .filter(|grant| !grant.is_revoke)
-                .any(|grant| {
-                    // A role or a schema pattern may include anything.
-                    let Some(wider) = grant.on.as_deref().filter(|on| !on.contains('%')) else {
-                        return true;
-                    };
-                    let has = |it: &String| it.starts_with(kind) || it == "ALL PRIVILEGES";
-                    let has_all = grant.is_global()
-                        && kind == "ALL PRIVILEGES"
-                        && grant.items.iter().any(|it| it == "DROP");
-                    let includes =
-                        wider == on || grant.is_global() || Some(wider) == schema.as_deref();
-                    includes && (has_all || grant.items.iter().any(has))
-                })
-        };
-        let granted = self.0.iter().filter(|grant| !grant.is_revoke);
-        let items = granted.flat_map(|grant| {
-            grant
-                .items
-                .iter()
-                .filter_map(|it| Some((it, grant.on.as_ref()?)))
-        });
-        let missing = items.filter(|(item, on)| *item != "USAGE" && !is_granted(item, on));
-        missing
-            .map(|(item, on)| format!("{item} ON {on}"))
-            .collect()
+        missing_privileges(&self.0, &other.0)
     }
 
     /// Removes the privileges on dropped columns and routines, which MySQL keeps but cannot grant again. Returns them.

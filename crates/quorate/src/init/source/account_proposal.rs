@@ -59,7 +59,7 @@ async fn read_originals<'a>(
 fn find_obstacle(first: &Original<'_>, originals: &[Original<'_>]) -> Option<&'static str> {
     let describe = |it: &Original<'_>| it.grants.describe(it.account);
     if originals.iter().any(|it| describe(it) != describe(first)) {
-        Some("they have different privileges")
+        Some("the accounts have different privileges")
     } else {
         let is_taken_over = |it: &Original<'_>| {
             it.hashes != first.hashes && !is_exact(it.account)
@@ -68,7 +68,7 @@ fn find_obstacle(first: &Original<'_>, originals: &[Original<'_>]) -> Option<&'s
         originals
             .iter()
             .any(is_taken_over)
-            .then_some("they may have different passwords")
+            .then_some("the accounts may have different passwords")
     }
 }
 
@@ -128,7 +128,7 @@ impl AccountProposals {
             let stale = abbreviate_list(&Vec::from_iter(stale));
             let _ = write!(
                 remedy,
-                ". The copy lacks {stale}, because that no longer exists"
+                ". The copy does not get {stale}, because that no longer exists"
             );
         }
         let mut severity = Severity::Warning;

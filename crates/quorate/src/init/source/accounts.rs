@@ -46,7 +46,7 @@ fn reason_against_a_copy(account: &ServerAccount) -> Option<(Severity, &'static 
             "an anonymous account is unsafe in a network. Give the application an account of its own, and drop this one"
         }
         _ if !account.has_password => {
-            "it has no password. Set one and run `quorate init --from` again, or lock the account"
+            "the account has no password. Set one and run `quorate init --from` again, or lock the account"
         }
         _ => return None,
     };
@@ -128,6 +128,7 @@ pub(super) async fn review(
     }
     subnets.extend(review.proposals.accounts.iter().cloned());
     review.check_conflicts(&pairs, &subnets);
+    review.warn_of_dropping();
     Ok(review)
 }
 
@@ -142,10 +143,21 @@ impl AccountReview {
         }
     }
 
+    fn warn_of_dropping(&mut self) {
+        self.problems.extend((!self.unusable.is_empty()).then(|| {
+            PreflightFinding::new(
+                Severity::Warning,
+                "if you drop an account, the views, triggers, routines and events with that DEFINER fail, and its clients get \
+                 the next matching account of its user",
+                "first create those objects again with another DEFINER, and compare the accounts with SHOW GRANTS",
+            )
+        }));
+    }
+
     fn check_certificate(&mut self, account: &ServerAccount, rules: LoginRules) {
         if rules.ends_tls && ["X509", "SPECIFIED"].contains(&account.tls_requirement.as_str()) {
             let remedy = format!(
-                "it requires a client certificate, but TLS ends at the node. Remove cert and key from [applications], which turns \
+                "the account requires a client certificate, but TLS ends at the node. Remove cert and key from [applications], which turns \
                  session migration off. ALTER USER {account} REQUIRE SSL would widen the account to anyone with its password"
             );
             self.add(Severity::Blocking, &[account], remedy);
@@ -193,8 +205,7 @@ impl AccountReview {
     fn refuse_beside(&mut self, account: &ServerAccount, working: &[&ServerAccount]) {
         let remedy = match working.iter().find(|other| covers_clients(other, account)) {
             Some(other) => format!(
-                "{TRANSPARENT}. Or drop it, unless it is the DEFINER of a view, trigger, routine or event, so that its clients log \
-                 in as {other}, with that account's password and privileges"
+                "{TRANSPARENT}. Or drop the account, so that its clients log in as {other}, with that one's password and privileges"
             ),
             None => TRANSPARENT.to_owned(),
         };
@@ -223,13 +234,17 @@ impl AccountReview {
             self.add(Severity::Blocking, &[account], remedy.to_owned());
             return Ok(());
         };
-        let mut grants = AccountGrants::read(session, account).await?;
+        let mut grants = AccountGrants::read_at_login(session, account).await?;
         grants.remove_stale(session).await?;
-        let missing = grants.missing_from(&AccountGrants::read(session, other).await?);
+        let other_grants = AccountGrants::read_at_login(session, other).await?;
+        let (missing, gained) = (
+            grants.missing_from(&other_grants),
+            other_grants.missing_from(&grants),
+        );
         let start = format!("its clients will log in as {other}");
         if !missing.is_empty() {
             let remedy = format!(
-                "{start}, which lacks {}. Give the application its own user, or lock this account. Granting that would widen {other}",
+                "{start}, which does not have {}. Give the application its own user, or lock this account. Granting that would widen {other}",
                 abbreviate_list(&missing)
             );
             self.add(Severity::Blocking, &[account], remedy);
@@ -242,8 +257,13 @@ impl AccountReview {
                 "{start}, which has no second password. Give them that account's password, and run ALTER USER {account} DISCARD OLD PASSWORD"
             );
             self.add(Severity::Blocking, &[account], remedy);
-        } else if own != theirs {
-            let remedy = format!("{start}. Check that they have that account's password");
+        } else if own != theirs || !gained.is_empty() {
+            let gained = (!gained.is_empty())
+                .then(|| format!(", which also has {}", abbreviate_list(&gained)));
+            let remedy = format!(
+                "{start}{}. Check that they have that account's password",
+                gained.unwrap_or_default()
+            );
             self.add(Severity::Warning, &[account], remedy);
         }
         Ok(())

@@ -52,6 +52,12 @@ impl CopyCommands<'_> {
             .remote
             .map(|(host, _)| format!("ssh root@{host} "))
             .unwrap_or_default();
+        // This fails if the server still runs, because the stopped unit was another one.
+        let pid_file = datadir.join(server.variable("pid_file"));
+        self.on_source.push(format!(
+            "sudo test ! -e {}",
+            shell_quote(&pid_file.to_string_lossy())
+        ));
         // This fails if an earlier copy exists, whose stale files would damage the new one.
         self.on_source.push(format!("sudo {ssh}mkdir {DATADIR}"));
         self.copy(server.variable("datadir"), DATADIR);

@@ -88,8 +88,9 @@ pub(in crate::init) fn render_steps(
     if !source.account_sql.is_empty() {
         let _ = write!(
             text,
-            "\nReview the proposed accounts, and create them on the old server:\n\n  \
-             mysql -u root -p < {dir}/{ACCOUNTS_FILE}\n"
+            "\nReview the proposed accounts, and create them on the old server's machine:\n\n  \
+             sudo mysql -S {} -u root -p < {dir}/{ACCOUNTS_FILE}\n",
+            shell_quote(source.server.variable("socket"))
         );
     }
     let _ = write!(
@@ -138,7 +139,7 @@ fn append_move(text: &mut String, source: &SourceServer, first: &NodeIdHostAndRo
     }
     let (unit, hint) = match &source.unit {
         Some(unit) => (shell_quote(unit), ""),
-        None => ("mysql".to_owned(), ", whose unit is mysqld on RHEL"),
+        None => ("UNIT".to_owned(), ", where UNIT is usually mysql or mysqld"),
     };
     let (mut on_source, mut on_node) = (commands.on_source, commands.on_node);
     on_source.insert(0, format!("sudo systemctl disable --now {unit}"));

@@ -34,7 +34,7 @@ pub(crate) struct SourceRecord {
     pub(super) data_bytes: u64,
     configuration: ExpectedConfiguration,
     addresses: AccountAddresses,
-    /// The accounts and roles that the report does not ask to change.
+    /// The accounts and roles that have a copy, or that the report does not ask to change.
     accounts: BTreeMap<String, Privileges>,
     /// The name and the privileges of the copy that may stand for an account.
     copies: BTreeMap<String, (String, Privileges)>,
@@ -87,7 +87,9 @@ impl SourceRecord {
     ) -> anyhow::Result<Self> {
         let mut accounts = privileges_of(session, server).await?;
         // The report advises to use `root` differently, and a live migration gives it other privileges.
-        accounts.retain(|name, _| !review.unusable.contains(name) && name != "'root'@'localhost'");
+        accounts.remove("'root'@'localhost'");
+        let copies = review.proposals.copies.clone();
+        accounts.retain(|name, _| copies.contains_key(name) || !review.unusable.contains(name));
         let events = session.scheduled_events().await?.into_iter();
         let events = events.filter(|event| !event.is_replicated).map(|event| {
             let recorded = RecordedEvent {
@@ -104,7 +106,7 @@ impl SourceRecord {
             configuration: ExpectedConfiguration::new(server, options),
             addresses: addresses.clone(),
             accounts,
-            copies: review.proposals.copies.clone(),
+            copies,
             events: events.collect(),
         })
     }
@@ -207,14 +209,15 @@ impl SourceRecord {
                 differences.insert(format!("the account {name} is missing"));
                 continue;
             };
-            for (verb, left, right) in [("lacks", expected, actual), ("has", actual, expected)] {
-                let list = left
-                    .difference(right)
-                    .filter(|it| verb == "has" || !is_to_be_revoked(it));
-                let list = Vec::from_iter(list.cloned());
-                differences.extend(
-                    (!list.is_empty()).then(|| format!("{name} {verb} {}", abbreviate_list(&list))),
-                );
+            let lost = expected
+                .difference(actual)
+                .filter(|it| !is_to_be_revoked(it));
+            let lists = [
+                ("is missing", Vec::from_iter(lost.cloned())),
+                ("has", Vec::from_iter(actual.difference(expected).cloned())),
+            ];
+            for (verb, list) in lists.iter().filter(|(_, list)| !list.is_empty()) {
+                differences.insert(format!("{name} {verb} {}", abbreviate_list(list)));
             }
         }
         differences.into_iter().collect()
