@@ -24,8 +24,9 @@ const ALWAYS_KEPT: [&str; 4] = [
 ];
 /// The variables that are kept unless they have these defaults. MySQL does not report the origin of the first group, and
 /// counts the second as configured because the inspecting session sets them.
-const KEPT_UNLESS: [(&str, &str); 19] = [
+const KEPT_UNLESS: [(&str, &str); 20] = [
     ("character_set_filesystem", "binary"),
+    ("core_file", "OFF"),
     ("default_storage_engine", "InnoDB"),
     ("default_tmp_storage_engine", "InnoDB"),
     ("enable_cascade_triggers", "OFF"),

@@ -21,7 +21,7 @@ const VARIABLES_PER_SERVER: u64 = 150;
 const TIMEOUT: Duration = Duration::from_secs(40);
 const NODE: NodeId = NodeId(1);
 /// The prefixes of variables that each session replaces, or with which the old server could not start or run the test.
-const UNCHANGED: [&str; 24] = [
+const UNCHANGED: [&str; 25] = [
     "core_file",
     "ssl_fips_mode",
     "myisam_recover_options",
@@ -47,6 +47,8 @@ const UNCHANGED: [&str; 24] = [
     "port",
     // It follows the port, which the report names.
     "report_port",
+    // The option `flush` resets it at each start, which `quorate check` reports.
+    "flush_time",
 ];
 /// Options that need a special value, or must be the same at the initialization, with `{}` for the directory around the data directory.
 const LAYOUTS: [&str; 17] = [
@@ -136,8 +138,10 @@ async fn generate_server(dir: &Path, random: &mut SplitMix64) -> (MysqldProcess,
             .filter(|name| !UNCHANGED.iter().any(|it| name.starts_with(it))),
     );
     let (layout_count, mut statements) = (options.len(), Vec::new());
+    let mut chosen = Vec::new();
     for _ in 0..VARIABLES_PER_SERVER {
         let name = names[random.below(names.len() as u64) as usize];
+        chosen.push(name);
         let (value, is_text) = (
             other_value(&defaults[name], random),
             defaults[name].parse::<u64>().is_err(),
@@ -176,15 +180,16 @@ async fn generate_server(dir: &Path, random: &mut SplitMix64) -> (MysqldProcess,
         let _ = root.run(&statement).await;
     }
     let mut changed = variables(&mut root).await;
-    let is_option = |name: &str| {
-        options
-            .iter()
-            .any(|it| it.replace('-', "_").starts_with(&format!("__{name}=")))
-    };
+    // mysqld derives some defaults from other variables, and `quorate check` lists those that differ.
     changed.retain(|name, value| {
-        (defaults.get(name) != Some(value) || is_option(name)) && names.contains(&name)
+        chosen.contains(&name) && defaults.get(name) != Some(value) || has_option(&options, name)
     });
     (server, changed)
+}
+
+fn has_option(options: &[String], variable: &str) -> bool {
+    let name = format!("--{}", variable.replace('_', "-"));
+    options.iter().any(|it| it.split('=').next() == Some(&name))
 }
 
 fn initialize(installation: &MysqlInstallation, dir: &Path, layout: &[String]) -> MysqldProcess {

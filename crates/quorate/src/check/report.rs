@@ -141,13 +141,9 @@ impl PreflightCheckReport {
     pub(super) fn ensure_can_start(&self) -> anyhow::Result<()> {
         let is_error =
             |finding: &&PreflightCheckFinding| finding.severity == FindingSeverity::Error;
-        let effect = match self.reached_nodes {
-            Some(_) => "must be fixed before the proxy is used",
-            None => "prevent the node from starting",
-        };
         ensure!(
             self.can_start,
-            "{} of {} findings {effect}",
+            "{} of {} findings are errors, which must be fixed",
             self.findings.iter().filter(is_error).count(),
             self.findings.len()
         );

@@ -8,7 +8,7 @@ use quorate_mysql_wire::Row;
 use quorate_mysqld::{AdminSession, ServerAccount};
 use quorate_sql::{quote, quote_name, split_list};
 
-use super::privileges::{DIALECT, missing_privileges};
+use super::privileges::{DIALECT, describe_privileges, missing_privileges};
 
 const ACTION: &str = "read the definition of an account";
 const NO_SUCH_DATABASE: u16 = 1049;
@@ -79,13 +79,7 @@ impl AccountGrants {
         let (tls, roles) = (&account.tls_requirement, &account.default_roles);
         all.extend((!tls.is_empty()).then(|| format!("the TLS requirement {tls}")));
         all.extend((!roles.is_empty()).then(|| format!("the default roles {roles}")));
-        for grant in &self.0 {
-            let on = String::from_iter(grant.on.iter().map(|on| format!(" ON {on}")));
-            let revoked = if grant.is_revoke { "a revoked " } else { "" };
-            let items = grant.items.iter().filter(|item| *item != "USAGE");
-            all.extend(items.map(|item| format!("{revoked}{item}{on}")));
-            all.extend(grant.has_option.then(|| format!("GRANT OPTION{on}")));
-        }
+        all.extend(self.0.iter().flat_map(describe_privileges));
         all
     }
 

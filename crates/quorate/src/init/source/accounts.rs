@@ -244,7 +244,8 @@ impl AccountReview {
         let start = format!("its clients will log in as {other}");
         if !missing.is_empty() {
             let remedy = format!(
-                "{start}, which does not have {}. Give the application its own user, or lock this account. Granting that would widen {other}",
+                "{start}, which does not have {}. Give the application its own user, or lock {account} if nothing uses it. \
+                 Granting what is missing would widen {other}",
                 abbreviate_list(&missing)
             );
             self.add(Severity::Blocking, &[account], remedy);
@@ -258,8 +259,12 @@ impl AccountReview {
             );
             self.add(Severity::Blocking, &[account], remedy);
         } else if own != theirs || !gained.is_empty() {
-            let gained = (!gained.is_empty())
-                .then(|| format!(", which also has {}", abbreviate_list(&gained)));
+            let gained = (!gained.is_empty()).then(|| {
+                format!(
+                    ", which also has {}. To prevent that, give the application its own user",
+                    abbreviate_list(&gained)
+                )
+            });
             let remedy = format!(
                 "{start}{}. Check that they have that account's password",
                 gained.unwrap_or_default()

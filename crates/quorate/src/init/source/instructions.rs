@@ -151,7 +151,8 @@ fn append_move(text: &mut String, source: &SourceServer, first: &NodeIdHostAndRo
     };
     let _ = writeln!(
         text,
-        "\nEither move the data directory, with downtime. On the old server's machine{hint}:\n\n  {}",
+        "\nEither move the data directory, with downtime. Run this on the old server's machine{hint}.\n\
+         If the server still runs after the first command, the others stop without a message:\n\n  {}",
         [on_source, on_node]
             .map(|it| it.join(" &&\n  "))
             .join(&between)

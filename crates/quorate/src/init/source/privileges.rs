@@ -1,4 +1,4 @@
-//! Decides whether the privileges of one account include those of another.
+//! Lists privileges one by one, and decides whether the privileges of one account include those of another.
 
 use quorate_migration::ParsedGrantStatement;
 use quorate_sql::{SqlDialect, SqlToken, SqlTokenizer, matches_like, split_list, unquote};
@@ -100,10 +100,20 @@ impl Privilege<'_> {
     fn describe(&self) -> String {
         let column = String::from_iter(self.column.map(|column| format!(" ({column})")));
         match &self.grant.on {
+            Some(on) if self.grant.is_revoke => format!("a revoked {} ON {on}", self.name),
             Some(on) => format!("{}{column} ON {on}", self.name),
+            None if self.grant.has_option => format!("the role {} with ADMIN OPTION", self.name),
             None => format!("the role {}", self.name),
         }
     }
+}
+
+/// Describes each privilege or role in a line of `SHOW GRANTS`.
+pub(super) fn describe_privileges(grant: &ParsedGrantStatement) -> Vec<String> {
+    privileges_in(grant)
+        .iter()
+        .map(Privilege::describe)
+        .collect()
 }
 
 /// Returns the privileges and roles that the lines `own` grant, and the lines `other` do not.
