@@ -79,6 +79,12 @@ pub async fn released_binary(release: Release) -> String {
     binary.display().to_string()
 }
 
+/// Returns whether [`released_binary`] has returned this path.
+pub(crate) fn is_released(binary: &str) -> bool {
+    let commit = binary.rsplit_once("/quorate-").map(|(_, commit)| commit);
+    commit.is_some_and(|commit| commit.bytes().all(|digit| digit.is_ascii_hexdigit()))
+}
+
 fn build(commit: &str, build_dir: &Path, binary: &Path) -> Result<(), String> {
     // Remove the leftovers of an interrupted build.
     let _ = std::fs::remove_dir_all(build_dir);

@@ -12,6 +12,7 @@ use rustix::process::{Pid, kill_process};
 
 use crate::layout::ClusterLayout;
 use crate::node_process::{find_metric, memory_kib, wait_until_stopped};
+use crate::released::is_released;
 use crate::{
     Cluster, Machines, NodeProcess, Signal, SqlClient, SqlError, TcpRelay, eventually, free_ports,
     generate_certs, http_get, run_quorate, start_relay,
@@ -141,8 +142,12 @@ impl Cluster {
              read_write = ['127.0.0.1:{read_write}', {socket:?}, {more_writes}]\n\
              read_only = ['127.0.0.1:{read_only}', {more_reads}]\n\
              read_write_split = ['127.0.0.1:{split}', {more_split}]\n\
-             reporting = '127.0.0.1:{reporting}'\nhttp = '127.0.0.1:{http}'\n[nodes]\n"
+             http = '127.0.0.1:{http}'\n"
         );
+        if !is_released(binary) {
+            config += &format!("reporting = '127.0.0.1:{reporting}'\n");
+        }
+        config += "[nodes]\n";
         let mut relays = BTreeMap::new();
         for &id in nodes {
             let (mut host, mut port) = ("127.0.0.1".to_owned(), self.node(id).proxy_port());
