@@ -31,8 +31,8 @@ use crate::machine::{buffer_pool, parts, peer_mysql};
 ///
 /// Inspects the config file, the programs and directories that it names, the data directory and the
 /// MySQL server (if it is running), and compares the settings with those of reachable peers. Run it
-/// as the user that runs the node. Nothing is changed. The exit code is 1 if a problem prevents the
-/// node from starting.
+/// as the user that runs the node. Nothing is changed. The exit code is 1 if there is an error,
+/// such as a problem that prevents the node from starting.
 ///
 /// After `quorate init --from`, it also compares the first node with the old server, as long as
 /// old-server.json is next to the config file. An unannounced difference is an error too.

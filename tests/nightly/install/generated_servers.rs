@@ -45,9 +45,9 @@ const UNCHANGED: [&str; 25] = [
     "offline_mode",
     "performance_schema",
     "port",
-    // It follows the port, which the report names.
+    // This variable follows `port`, whose change the report lists.
     "report_port",
-    // The option `flush` resets it at each start, which `quorate check` reports.
+    // The option `flush` resets this variable at each start, which `quorate check` reports.
     "flush_time",
 ];
 /// Options that need a special value, or must be the same at the initialization, with `{}` for the directory around the data directory.

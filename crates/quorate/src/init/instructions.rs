@@ -14,7 +14,6 @@ pub(super) fn render(out: &Path, plan: &ClusterPlan<'_>) -> String {
     let dir = shell_quote(&local_path_arg(out));
     let mut text = format!("Wrote {dir}, with a directory for each node.\n");
     text.extend(plan.source.map(|(source, _)| render_report(source)));
-    text.push_str("\nInstall the package on each machine. Then run on this machine:\n\n");
     let is_local = |machine| {
         plan.source
             .is_some_and(|(source, _)| source.addresses.is_this_machine(machine))
@@ -24,6 +23,10 @@ pub(super) fn render(out: &Path, plan: &ClusterPlan<'_>) -> String {
         true => format!("{dir}/{}", NodeIdHostAndRole::dir_name(machine)),
         false => machine.dir_name(),
     };
+    text.push_str(match plan.machines.iter().all(is_local) {
+        true => "\nInstall the package.\n",
+        false => "\nInstall the package on each machine. Then run on this machine:\n\n",
+    });
     for machine in plan.machines.iter().filter(|machine| !is_local(machine)) {
         let from = shell_quote(&format!("{}/{}", local_path_arg(out), machine.dir_name()));
         let to = shell_quote(&format!("{}:", machine.host.bracketed()));

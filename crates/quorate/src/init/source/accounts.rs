@@ -36,7 +36,7 @@ impl LoginRules {
 fn reason_against_a_copy(account: &ServerAccount) -> Option<(Severity, &'static str)> {
     let remedy = match account.user.as_str() {
         "root" | "debian-sys-maint" => {
-            let remedy = "use it only on a node, with `quorate sql --local`. For administration, run `quorate account --dba`";
+            let remedy = "use it only on a node, with `quorate sql --local`, and `-- -p` for a password. For administration, run `quorate account --dba`";
             return Some((Severity::Warning, remedy));
         }
         _ if account.plugin == "auth_socket" => {

@@ -5,7 +5,7 @@ use quorate_sql::{SqlDialect, SqlToken, SqlTokenizer, matches_like, split_list, 
 
 /// `SHOW GRANTS` prints names in backticks, in which a backslash is no escape.
 pub(super) const DIALECT: SqlDialect = SqlDialect::DEFAULT;
-/// What `ALL PRIVILEGES` stands for on a table. On `*.*`, MySQL lists the privileges itself.
+/// The privileges that `ALL PRIVILEGES` grants on a table. On `*.*`, MySQL lists the privileges itself.
 const TABLE_PRIVILEGES: [&str; 12] = [
     "SELECT",
     "INSERT",
@@ -20,7 +20,7 @@ const TABLE_PRIVILEGES: [&str; 12] = [
     "SHOW VIEW",
     "TRIGGER",
 ];
-/// What it also stands for on a schema.
+/// The additional privileges that `ALL PRIVILEGES` grants on a schema.
 const SCHEMA_PRIVILEGES: [&str; 6] = [
     "CREATE TEMPORARY TABLES",
     "LOCK TABLES",
