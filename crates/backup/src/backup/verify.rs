@@ -97,7 +97,7 @@ pub(super) async fn run(args: &VerifyArgs) -> anyhow::Result<()> {
         false => match args.nodes.fetch_status().await {
             Ok(snapshot) => Some(snapshot),
             Err(error) => {
-                eprintln!("quorate: {error:#}");
+                eprintln!("warning: the result will not be reported to the cluster: {error:#}");
                 None
             }
         },

@@ -142,7 +142,7 @@ async fn report_accepted_set(context: Arc<NodeContext>, replies: mpsc::Sender<Fo
                 ..FollowBinlogReply::default()
             }),
             _ => Err(Status::unavailable(
-                "this node cannot reach a majority of the cluster",
+                "the primary is changing, or this node cannot reach a majority of the cluster",
             )),
         };
         let is_last = reply.is_err();
